@@ -23,10 +23,11 @@ type Guard struct {
 	limits    *cluster.Limits
 }
 
-// Pass returns an error if a node must not be used for a purpose. It queries the nodes for any
-// facts that it lacks. If node is empty, it checks all nodes of the bucket.
+// Pass runs the checks of a [Purpose] on a node, and returns an error if the node must not be used.
+// If the node's name is empty, Pass checks all nodes of the bucket.
 //
-// It does not wait for nodes that stop responding: see [health.Monitor.While].
+// Pass may have to query the nodes. It does not wait for nodes that stop responding: see
+// [health.Monitor.While].
 func (g *Guard) Pass(ctx context.Context, p Purpose, bucket, node string) error {
 	facts := g.collectFacts(p, bucket, node)
 	for {

@@ -53,7 +53,8 @@ func (g storageGroup) String() string {
 	return g.storage.String() + " on " + strings.Join(g.nodes, ", ")
 }
 
-// byStorage groups the nodes that report their storage.
+// byStorage groups nodes by the bucket kind and back end that they report. It omits nodes that
+// report no kind.
 func byStorage(running map[string]Running) (groups []storageGroup) {
 	for _, node := range slices.Sorted(maps.Keys(running)) {
 		storage := running[node].storage
@@ -119,12 +120,11 @@ func (c *Creator) CheckAgents(config cluster.BucketConfig) error {
 		cluster.ErrInvalidSetting, config.Name, strings.Join(older, ", "))
 }
 
-// learnKind fills in a bucket's kind and storage back end, from the values that its engines report.
-// The store lacks them if an older release has taken the bucket over from standalone nodes.
+// learnKind fills in a bucket's kind and storage back end from the values that its engines report.
+// The store lacks both if an older release took the bucket over from standalone nodes.
 //
-// It does nothing unless all servers report the same values. They can disagree because a server
-// that restarts gets the bucket as a persistent one, as long as no kind is stored. Storing another
-// kind now would make that server lose its files.
+// All servers must agree. While no kind is stored, a restarted server gets a persistent bucket, and
+// would lose its files if a different kind were stored later.
 func learnKind(running map[string]Running, servers int, stored cluster.BucketConfig) cluster.BucketConfig {
 	groups := byStorage(running)
 	if stored.Kind != "" || len(groups) != 1 || len(groups[0].nodes) < servers || groups[0].storage.isDefault() {

@@ -16,8 +16,8 @@ import (
 )
 
 // Leadership is the term in which this manager leads the cluster. Remote agents refuse commands
-// from earlier terms, so a manager that froze and was replaced does no harm when it resumes.
-// Without remote agents, terms have no effect and none is taken.
+// from earlier terms, so a manager that froze and was replaced does no harm when it resumes. A
+// manager without remote agents doesn't start a term.
 type Leadership struct {
 	Buckets *store.Buckets
 	// Manager is an ID that is new for each start of a manager. The term alone can't tell managers
@@ -25,8 +25,8 @@ type Leadership struct {
 	Manager string
 	// Volatile means that the store is lost when the manager exits.
 	Volatile bool
-	// Supersede makes the manager treat its store as if it had been restored from a backup. It is
-	// copied from the configuration.
+	// Supersede lets this manager take over from another one, even with a store that may be
+	// outdated. See [Leadership.Generation].
 	Supersede bool
 
 	hasRenewed atomic.Bool
@@ -35,12 +35,12 @@ type Leadership struct {
 	term   atomic.Pointer[wire.Term]
 
 	mu sync.Mutex
-	// root is the process to stop when another manager takes over. The field replaced holds its
-	// exit reason.
+	// root is the process to stop when another manager takes over. It exits with the error in the
+	// next field.
 	root     *actors.PID
 	replaced *cluster.ReplacedError
-	// PendingWrites tracks the goroutine that writes to the store when another manager has replaced
-	// this one. The store must stay open until that goroutine has ended.
+	// PendingWrites tracks the background call of [Leadership.storeReplaced]. The store must stay
+	// open until that call has returned.
 	PendingWrites task.Group
 	Log           *slog.Logger
 }

@@ -26,7 +26,8 @@ import (
 // failed, or why. When a node freezes, the rebalance sees nothing at all. So rebalances also use
 // the results of the health checks.
 
-// NeededNodes checks the nodes that a rebalance needs.
+// NeededNodes checks whether the nodes that a rebalance needs are down, or out of memory or disk
+// space.
 type NeededNodes struct {
 	health *health.Monitor
 	send   enginecmd.Send
@@ -85,8 +86,11 @@ func (n *NeededNodes) Judge(name string, moving bool) (Verdict, error) {
 // which node is down.
 const explainTimeout = 3 * time.Second
 
-// Explain annotates err with the node that is down, if that node caused it. If the cause is not
-// known yet, Explain returns a function, wait, that returns the annotated error within 3 s.
+// Explain checks whether err was caused by a node being down, and if so adds that node to the
+// error.
+//
+// If the cause is already known, wait is nil and explained is the final error. Otherwise explained
+// is err, and the caller gets the final error from wait, which blocks for up to 3 s.
 func (n *NeededNodes) Explain(err error) (wait func(ctx context.Context) error, explained error) {
 	changes := n.changed.Subscribe(1)
 	explained, final := n.explain(err)
@@ -155,7 +159,8 @@ func (n *NeededNodes) areAlive(ctx context.Context, err error) bool {
 	return true
 }
 
-// ExplainFull annotates an error with the node that is full, if that may be the cause.
+// ExplainFull annotates err if it may be due to a node that is out of memory or disk space.
+// Otherwise it returns err unchanged.
 func (n *NeededNodes) ExplainFull(err error) error {
 	if !lackOfRoom(err) {
 		return err
@@ -173,17 +178,13 @@ func (n *NeededNodes) Full(name string) bool {
 	return n.health.Node(name).Problem == cluster.NodeFull
 }
 
-// FullTimeout returns how long a rebalance waits for a full node that persists nothing.
-//
-// The timeout is longer if the node has unpersisted data and its disk reports no errors. Such a
-// node is still working, and only slows its producers down. But it may show no progress for a long
-// time, because engines only report new persisted seqnos after writing a whole batch, and a batch
-// may be half of the quota.
-//
-// Even the longer timeout expires before a move's own timeouts do. That way the rebalance fails
-// with an error that says that the node is full, which a move's error would not.
+// FullTimeout returns how long a rebalance waits for a node that is out of memory or disk space,
+// and makes no progress.
 func (n *NeededNodes) FullTimeout(name string, full *FullNode) time.Duration {
+	// Allow more time if the node has data to write and a working disk. An engine only reports
+	// progress after writing a whole batch, which may be half of its quota.
 	if node, limits := n.health.Node(name), n.limits.Move; full.unpersisted && !node.DiskFails {
+		// Expire before the move's own timeouts, whose errors wouldn't say that the node is full.
 		return max(n.DownTimeout, min(limits.Backfill, limits.Persistence)/2)
 	}
 	return n.DownTimeout
@@ -198,9 +199,9 @@ type FullNode struct {
 	watch       stall.Watch[string]
 }
 
-// StuckFor takes the result of a poll of the full node, and returns how long the node has made no
-// progress. The node makes progress when a move to it ends, or when it persists anything. Data that
-// it only has in memory doesn't count, because that uses memory that the node can't free.
+// StuckFor records a poll of a node that is out of memory or disk space, and returns how long the
+// node has made no progress. Progress means that the node has persisted something, or that a move
+// to it has ended.
 //
 // The first parameter lists the vbuckets that are being moved to the node. The second has the
 // node's copies, or is nil if the node has not answered.
@@ -208,6 +209,8 @@ func (f *FullNode) StuckFor(receiving []uint16, copies map[uint16]workercmd.Copy
 	if copies != nil {
 		f.persisted, f.unpersisted = 0, false
 	}
+	// Merely receiving data isn't progress, because unpersisted data takes up memory that the node
+	// can't free.
 	for _, vbCopy := range copies {
 		f.persisted += vbCopy.Persisted
 		f.unpersisted = f.unpersisted || vbCopy.Persisted < vbCopy.HighSeqno
@@ -233,7 +236,8 @@ func lackOfRoom(err error) bool {
 			return true
 		}
 	}
-	// An engine that runs out of memory for a request closes the connection, so count that too.
+	// A lost connection can also mean a lack of memory: an engine closes the connection if it has
+	// no memory for a request.
 	return errors.Is(err, context.DeadlineExceeded) || lostConnection(err)
 }
 

@@ -59,9 +59,9 @@ func (n *Nodes) NodeStatuses() []cluster.NodeStatus {
 		nodeHealth := n.Health.Node(node.Name)
 		if nodeHealth.DiskWasFull && nodeHealth.State == cluster.NodeUp && nodeHealth.Problem != cluster.NodeFull {
 			// The disk was full before the engine restarted, and no agent has measured it since.
-			// Keep reporting it as full while the node is failed over, but no longer. Without an
-			// agent's measurement, the only proof of free space is a bucket that writes to the disk
-			// again, and the node gets no buckets until it has been added back.
+			// Report the node as full only while it is failed over. After it is added back, it must
+			// be able to get buckets, because only their writes can show that the disk has room
+			// again.
 			if member, _ := n.Members.Member(node.Name); member.Membership == cluster.FailedOver {
 				nodeHealth.Problem, nodeHealth.Reason = cluster.NodeFull,
 					"its disk was full before its engine restarted, and no agent has measured the disk since; "+

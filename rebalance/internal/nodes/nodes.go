@@ -56,8 +56,8 @@ type Options struct {
 	// BeforeClients prepares a node for clients. The node isn't allowed to serve them until this
 	// function has succeeded.
 	BeforeClients func(ctx context.Context, node string) error
-	// Refused is called when a node was found to refuse the clients of a bucket. asked is when the
-	// query began.
+	// Refused is called when a poll finds that a node refuses the clients of a bucket. Its last
+	// argument is the time at which the poll began.
 	Refused func(bucket, node string, asked time.Time)
 	// Emptied, Losing and Changed are as in [erase.Options].
 	Emptied func(ctx context.Context, doc store.BucketDoc, node string) error
@@ -88,9 +88,9 @@ type Nodes struct {
 	Durable   DurableReplicas
 	Reported  Reported
 
-	// send sends a command to an engine. Its only check is that the command doesn't change a bucket
-	// while the store may be outdated. It isn't exported, so that other packages have to use
-	// [Guard.SendFor], which adds the checks for their purpose.
+	// send sends a command to an engine, unless the command would change a bucket while the store
+	// may be outdated. Other packages must use [Guard.SendFor], which adds the checks of a
+	// [Purpose].
 	send enginecmd.Send
 }
 

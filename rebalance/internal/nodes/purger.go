@@ -32,12 +32,11 @@ func (c *Creator) changeParameter(ctx context.Context, at bucketOn, stats settin
 	return c.setParameter(ctx, at, key, value)
 }
 
-// restartPurger stops the tombstone purger, waits until its task is gone, and then starts it again
-// by setting its interval.
+// restartPurger stops the tombstone purger, waits until its task is gone, and then starts a new one
+// by setting the purge interval.
 //
-// The purger has to be stopped first because it may still exist: the engine only cancels it when
-// the age is changed to -1, not when a bucket is created with that age. If the interval were set
-// while that purger is in the middle of a run, the bucket would be left without a purger.
+// The old purger may still exist if the bucket was created with purging turned off. It must be gone
+// first, because an engine ends up with no purger at all if the interval is set during a purge.
 func (c *Creator) restartPurger(ctx context.Context, at bucketOn, interval string) error {
 	if err := c.setParameter(ctx, at, settings.PurgeAgeKey, neverPurge); err != nil {
 		return err

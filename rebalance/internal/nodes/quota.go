@@ -15,10 +15,10 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/util/printable"
 )
 
-// This file keeps each engine's memory quota for a bucket equal to the quota in the store. There is
-// one exception. If the stored quota is too low for the data on a node, the manager only applies it
-// when an operator has just edited it. Otherwise it leaves the engine's higher quota in place, and
-// reports the difference.
+// This file keeps each engine's memory quota for a bucket equal to the quota in the store.
+//
+// An operator's edit is applied as requested. But an automatic correction never lowers a quota
+// below what the node's data needs. The manager reports the difference instead.
 
 // SetQuota applies an edited quota on a node. If that fails, [Creator.RestoreQuota] applies the
 // quota later.
@@ -50,8 +50,8 @@ func (c *Creator) RestoreQuota(ctx context.Context, bucket, node string) error {
 		}
 		stored := uint64(config.QuotaBytes)
 		// An engine keeps its old quota until it has freed enough memory for the new one. Don't
-		// send the new quota again meanwhile, because the engine would shrink its checkpoints
-		// further each time.
+		// resend the new quota meanwhile: the engine reduces its checkpoint memory each time it is
+		// given a lower quota.
 		isShrinking := current > stored && desired == stored
 		differs := fmt.Sprintf("quota is %s on %s instead of %s", printable.Size(current), node, printable.Size(stored))
 		if _, isEdit := c.missedQuotas.Load(at); current > stored && (isShrinking || !isEdit) {
@@ -96,17 +96,13 @@ func (c *Creator) readQuota(ctx context.Context, at bucketOn) (current, desired 
 	return current, desired, err
 }
 
-// fitsQuota reports whether a node's data fits into a lower quota.
-//
-// A cache bucket deletes documents to make room, so its data only counts as fitting if the lower
-// quota wouldn't make it delete any. There are two cases in which a cache counts as fitting
-// regardless:
-//
-//   - The engine is already shrinking the cache to that quota.
-//   - The current quota is only higher because package cache has raised it temporarily.
+// fitsQuota reports whether a node's data fits into a lower quota. For a cache bucket, which
+// deletes documents to make room, fitting means that no document would be deleted.
 func fitsQuota(m health.Memory, quota uint64, isShrinking bool) bool {
 	const highWatermark = 85
 	switch {
+	// Accept the quota if the engine is already shrinking to it, or if the manager has only raised
+	// it temporarily.
 	case m.IsCache() && (isShrinking || m.Quota == settings.ExtendedQuota(quota)):
 		return true
 	case m.IsCache() || m.Ejects == health.EjectsNothing:
@@ -115,8 +111,8 @@ func fitsQuota(m health.Memory, quota uint64, isShrinking bool) bool {
 	return capacity.QuotaWarning(m, quota) == ""
 }
 
-// quotaDiffers reports whether a node's last reported quota differs from the stored one, or is
-// still listed as a problem.
+// quotaDiffers reports whether a node's quota needs to be checked: either the node last reported a
+// quota other than the stored one, or the status still shows a problem with its quota.
 func (c *Creator) quotaDiffers(ctx context.Context, at bucketOn) (differs bool) {
 	config, err := c.Config(ctx, at.bucket)
 	c.reported.visit(at, func(r *report) {

@@ -54,12 +54,12 @@ type Retirer struct {
 const (
 	// DismissTimeout is the timeout for an agent to end its replications.
 	DismissTimeout = 3 * time.Second
-	// retireInterval is the time between two attempts to reach former agents and engines.
+	// retireInterval is the time between two rounds of [Retirer.retry].
 	retireInterval = 5 * time.Second
 )
 
-// DismissAgents tells the agents that nodes no longer use to stop replicating. It skips agents that
-// have already failed to answer, which are only retried in the background.
+// DismissAgents tells each [catalog.FormerAgent] to stop replicating. An agent that has failed to
+// answer before is skipped, and left to the background retries.
 func (r *Retirer) DismissAgents(ctx context.Context) {
 	r.mu.Lock()
 	untried := slices.DeleteFunc(slices.Clone(r.members.Latest().FormerAgents), func(a catalog.FormerAgent) bool { return r.tried[a] })
@@ -75,7 +75,8 @@ func (r *Retirer) MarkTried(agent catalog.FormerAgent) {
 	r.tried[agent] = true
 }
 
-// retry tries all former agents and engines at intervals, until ctx ends.
+// retry periodically tries to dismiss each [catalog.FormerAgent] and to demote each
+// [catalog.FormerEngine], until ctx ends.
 func (r *Retirer) retry(ctx context.Context) {
 	for pause(ctx, retireInterval) {
 		doc := r.members.Latest()
@@ -142,9 +143,11 @@ func unfinished[T comparable](list, tried []T, errs []error) []T {
 	})
 }
 
-// dismiss tells a node's former agent to stop replicating. If the node also has a former engine,
-// which may still be running at the node's old address, dismiss first sets that engine's active
-// copies to dead through the agent. It returns nil once nothing more has to be sent to the agent.
+// dismiss tells an agent to stop replicating, because its node no longer uses it. It returns nil
+// once nothing more has to be sent to the agent.
+//
+// If the node has also left an engine behind at an old address, dismiss first has the agent set
+// that engine's active copies to dead.
 func (r *Retirer) dismiss(ctx context.Context, former catalog.FormerAgent) error {
 	if runs, err := r.listens(ctx, former.Agent); !runs {
 		return err
@@ -193,8 +196,8 @@ func (r *Retirer) listens(ctx context.Context, addr string) (bool, error) {
 //     old engine, so they no longer acknowledge its writes.
 //   - If the manager ever reaches the old engine, it sets that engine's copies to dead.
 
-// demoteAt demotes a former engine over a connection from the manager. It returns nil once no
-// engine at that address needs to be demoted.
+// demoteAt connects directly to the engine at a node's old address, and sets its active copies to
+// dead. It returns nil once nothing is left to do at that address.
 func (r *Retirer) demoteAt(ctx context.Context, former catalog.FormerEngine) error {
 	if slices.ContainsFunc(r.members.All(), func(n cluster.Node) bool { return n.Addr == former.Addr }) {
 		return nil
@@ -230,9 +233,9 @@ func (r *Retirer) demote(ctx context.Context, trial, node string) error {
 	member, _ := r.members.Get(node) // member.Name is empty if the node was removed
 	docs, err := r.buckets.List(ctx)
 	for _, doc := range docs {
-		// Don't demote the engine if the node still uses it, which is the case if its former and
-		// current addresses lead to the same engine. Pass identifies the engine at the current
-		// address, so that NamesOf can then detect this.
+		// The node's old and current addresses may lead to the same engine, which must not be
+		// demoted. [Guard.Pass] learns the ID of the engine at the current address, so the lookup
+		// by ID below detects that case.
 		if err := r.guard.Pass(ctx, demote, doc.Name, member.Name); err != nil {
 			return err
 		}

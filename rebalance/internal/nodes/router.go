@@ -252,7 +252,8 @@ func (c *Commands) DialLiveness(node, bucket string) (enginecmd.LivenessConn, er
 	return boundedLivenessConn{conn, c, node}, err
 }
 
-// boundedLivenessConn stops waiting once its node counts as unresponsive.
+// boundedLivenessConn is an [enginecmd.LivenessConn] that stops waiting for a connection once its
+// node counts as unresponsive.
 type boundedLivenessConn struct {
 	enginecmd.LivenessConn
 	commands *Commands

@@ -57,9 +57,8 @@ func RunningOn(ctx context.Context, send enginecmd.Send, timeout time.Duration, 
 	fullPolicy := cluster.Eviction(stats["ep_ephemeral_full_policy"])
 	switch {
 	case kind == cluster.Ephemeral && fullPolicy != "":
-		// A truly ephemeral bucket also reports what it does when its memory is full. That policy
-		// is required here because the kind alone is misleading: an embedded node without a disk
-		// reports every bucket as ephemeral, but without a policy.
+		// The reported kind isn't enough, because a node without a disk may report every bucket as
+		// ephemeral. Only a truly ephemeral bucket also reports an eviction policy.
 		running.storage, running.Eviction = storage{kind: kind}, fullPolicy
 	case kind == cluster.Persistent && backend == couchstore:
 		running.storage = storage{kind: kind}

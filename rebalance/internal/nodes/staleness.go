@@ -52,12 +52,11 @@ type Staleness struct {
 	mu    sync.Mutex
 	known map[string]*bucketStaleness
 
-	// The field ours caches the results of [Staleness.RefuseStrangers], as a set of [bucketOn]
-	// keys. A key is present if the node hasn't served a different bucket with the same name. It is
-	// removed when the connection to the node is lost.
+	// ours is the set of [bucketOn] keys that have passed [Staleness.RefuseStrangers]. A key is
+	// removed when the connection to its node is lost.
 	ours sync.Map
-	// The field opened is a set of [bucketOn] keys. A key means that the bucket was created on the
-	// node only to inspect its copies, and that the inspection was interrupted.
+	// opened is the set of [bucketOn] keys for which [Staleness.CopiesLeftOn] created the bucket,
+	// but was cancelled before it could clean up. Its next call does the cleanup.
 	opened sync.Map
 	// doubted is the set of buckets whose pending flushes and deletions are suspended because the
 	// store may be outdated. [Staleness.checkErasures] either resumes or cancels them.
@@ -66,12 +65,11 @@ type Staleness struct {
 
 // bucketStaleness summarises the nodes' answers about one bucket.
 type bucketStaleness struct {
-	// answered is the set of nodes that have reported their map, and have nothing newer than the
-	// store.
+	// answered is the set of nodes that have replied to the query for their map, and have nothing
+	// newer than the store. A node may reply that it has no map.
 	//
-	// compared is true once the store is known to be up to date. That needs positive evidence:
-	// either one of those nodes actually has a map, or the nodes' vbucket copies match the stored
-	// map.
+	// compared is true once the store is known to be up to date, from a node's map or from the
+	// nodes' vbucket copies.
 	answered map[string]bool
 	compared bool
 	hold     error
@@ -96,12 +94,11 @@ func (s *Staleness) CopiesOn(ctx context.Context, node, bucket string) (map[uint
 	return enginecmd.Ask(ctx, s.send, s.limits.Query, node, bucket, enginecmd.ReadCopies{Items: true})
 }
 
-// fact returns the cached result of the check whether the store is up to date for a bucket. If the
-// bucket must not be changed, the result's error says why.
+// fact returns the cached result of [Staleness.Check] for a bucket.
 //
-// Set getsMap if our map is about to be sent to the given node. That would overwrite the node's own
-// map, which might be newer. So the result is then marked as incomplete until that node has
-// reported its map.
+// Set getsMap if the stored map is about to be sent to the given node, overwriting a map that might
+// be newer. Until that node has reported its map, the result then tells the caller to query the
+// nodes first.
 func (s *Staleness) fact(bucket, node string, getsMap bool) fact {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -109,9 +106,9 @@ func (s *Staleness) fact(bucket, node string, getsMap bool) fact {
 	return fact{err: staleness.problem(), asked: staleness != nil && (!getsMap || staleness.answered[node])}
 }
 
-// ask is like [Staleness.Check], but also requires positive evidence that the store is up to date.
-// If no node has a map at all, ask fails with [ErrNotCompared] until [Staleness.Compare] has
-// checked the store against the nodes' vbucket copies.
+// ask is like [Staleness.Check], but also requires evidence that the store is up to date. The maps
+// on the nodes normally provide that evidence. If no node has a map, ask returns [ErrNotCompared]
+// until [Staleness.Compare] has succeeded.
 func (s *Staleness) ask(ctx context.Context, bucket string) error {
 	if _, err := s.buckets.Look(ctx, bucket); err != nil {
 		return err
@@ -122,12 +119,12 @@ func (s *Staleness) ask(ctx context.Context, bucket string) error {
 	return s.fact(bucket, "", false).err
 }
 
-// ErrNotCompared means that a bucket must not be changed yet, because none of its nodes has a map
-// that could confirm that the store is up to date. That lasts until the janitor has compared the
-// nodes' copies with the store.
+// ErrNotCompared means that a bucket must not be changed yet, because the store might be outdated.
+// The manager normally checks the store against the maps on the nodes, but no node has one. The
+// error lasts until the janitor has checked the store against the nodes' vbucket copies.
 //
-// The stored map must not be published before that comparison. It may be outdated, but would then
-// be the only map on the nodes, and so count as the newest.
+// Even publishing the stored map has to wait, or an outdated map on the nodes would seem to confirm
+// the store.
 var ErrNotCompared = errors.New("the bucket's nodes have no map, " +
 	"and the manager has not yet checked its stored map against the nodes' active vbuckets")
 
@@ -135,9 +132,9 @@ var ErrNotCompared = errors.New("the bucket's nodes have no map, " +
 // reported which map it has.
 var ErrNobodyAnswered = errors.New("none of the bucket's nodes has answered yet, and they may have a newer map")
 
-// Check finds out whether the store is outdated for a bucket, by comparing the stored map with the
-// maps on the nodes. It only queries nodes that haven't reported their map before. It returns an
-// error if the bucket must not be changed.
+// Check compares a bucket's stored map with the maps on the nodes. It returns an error if the store
+// may be outdated, in which case the caller must not change the bucket. Nodes that have already
+// reported their map aren't queried again.
 func (s *Staleness) Check(ctx context.Context, bucket string) error {
 	staleness, before := s.snapshot(bucket)
 	var ask []string
@@ -172,14 +169,16 @@ func (s *Staleness) Check(ctx context.Context, bucket string) error {
 			return err
 		}
 	}
-	// Read the result before calling add, which shares staleness with other goroutines.
+	// Copy the field first, because other goroutines can modify the struct once s.add has stored
+	// it.
 	hold := staleness.hold
 	s.add(bucket, staleness)
 	return hold
 }
 
-// Confirm records that a restored bucket is fit for use, because its nodes have no newer map, or
-// because it has been adopted. It does nothing to other buckets.
+// Confirm records that a bucket from a restored or copied store is up to date. The caller must have
+// verified that, or rebuilt the bucket's entry from the nodes. Confirm does nothing unless
+// [store.Buckets.Copied] lists the bucket.
 func (s *Staleness) Confirm(ctx context.Context, bucket string) error {
 	copied, err := s.buckets.Copied(ctx)
 	if _, isRestored := copied[bucket]; err != nil || !isRestored {
@@ -244,9 +243,9 @@ func (s *Staleness) add(bucket string, staleness *bucketStaleness) {
 	s.known[bucket] = staleness
 }
 
-// Trust marks the store as up to date for a bucket, without asking the given nodes for their maps.
-// The caller must know that those nodes have nothing newer, and that their copies match the stored
-// map.
+// Trust records that the given nodes have passed [Staleness.Check] for a bucket, without querying
+// them. The caller must know that those nodes have nothing newer than the store, and that their
+// copies match the stored map.
 func (s *Staleness) Trust(bucket string, nodes ...string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -269,14 +268,12 @@ func (s *bucketStaleness) problem() error {
 	}
 }
 
-// Compare checks whether the store is outdated for a bucket of which no node has a map, as after
-// all engines have restarted. It uses the nodes' vbucket copies instead. The store is outdated if a
-// vbucket is active on a node where the store doesn't expect it, neither in its current chain nor
-// as the target of a move. This check is made once, before the janitor first decides anything about
-// the bucket.
+// Compare checks a bucket's stored map against the nodes' vbucket copies. It is needed when no node
+// has a map to compare with, as after all engines have restarted. The store is outdated if a
+// vbucket is active on a node that is neither in its chain nor the target of a move.
 //
-// Compare also checks whether engines have swapped addresses. It does that on every call, because
-// any restart can cause a swap.
+// Even if that check isn't needed, Compare verifies that no engines have swapped addresses, which
+// can happen in any restart.
 func (s *Staleness) Compare(ctx context.Context, doc store.BucketDoc, answers map[string]workercmd.Copies) error {
 	if hold := checkSwappedAddresses(doc, s.members.All(), answers); hold != nil {
 		s.mu.Lock()
@@ -354,9 +351,9 @@ func (s *Staleness) activeElsewhere(ctx context.Context, doc store.BucketDoc) (m
 	return active, nil
 }
 
-// CopiesLeftOn returns the copies of a bucket on a node that isn't one of the bucket's servers. It
-// has to load the bucket on that node to see them. If there are none, it deletes the bucket from
-// the node again. If it is cancelled before it can clean up, the next call does so.
+// CopiesLeftOn returns the copies of a bucket on a node that isn't one of the bucket's servers. To
+// see them, it may have to create the bucket on that node. A bucket that it has created is deleted
+// afterwards if there are no copies.
 func (s *Staleness) CopiesLeftOn(ctx context.Context, node string, config cluster.BucketConfig) (map[uint16]kv.VBucketInfo, error) {
 	at := bucketOn{config.Name, node}
 	made, err := workercmd.WithTimeout(ctx, s.limits.Ready, func(ctx context.Context) (bool, error) {
@@ -381,14 +378,12 @@ func (s *Staleness) CopiesLeftOn(ctx context.Context, node string, config cluste
 	return copies, err
 }
 
-// RefuseStrangers checks whether any of the given nodes has served a stranger: a different bucket
-// with the same name as the one in doc. That happens if a node without a disk is restarted while
-// there is no manager. The node creates the bucket anew with active copies, and clients with an old
-// map write to those copies at once.
+// RefuseStrangers returns a *[cluster.SeparateBucketsError] if any of the given nodes has a
+// different bucket with the same name as the one in doc. Replicating from such a bucket would
+// overwrite the original's replicas. A bucket without documents is accepted.
 //
-// The new copies must not overwrite the replicas of the original bucket, so RefuseStrangers returns
-// a *[cluster.SeparateBucketsError]. But if the new bucket has no documents, the manager takes it
-// over instead.
+// This happens if a diskless node restarts while there is no manager. The node creates the bucket
+// anew with active copies, and clients write to them at once.
 func (s *Staleness) RefuseStrangers(ctx context.Context, doc store.BucketDoc, nodes ...string) error {
 	if len(doc.Servers) < 2 {
 		return nil // there are no replicas to protect
@@ -450,8 +445,7 @@ func (s *Staleness) Invalidate(bucket string) {
 }
 
 // CheckForRival checks whether another manager is changing the bucket. It reads the map on one
-// server, and calls [Staleness.Invalidate] if that map is newer than the store's. As long as this
-// manager loses none of its connections, such a map is the only sign of the other manager.
+// server, and calls [Staleness.Invalidate] if that map is newer than the store's.
 //
 // Clusters with agents need no such check, because agents only obey one manager.
 func (s *Staleness) CheckForRival(ctx context.Context, doc store.BucketDoc) error {

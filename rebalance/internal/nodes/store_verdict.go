@@ -19,8 +19,8 @@ import (
 type storedMap struct {
 	bucket, uuid string
 	version      store.Version
-	// restored is true if the store was restored from a backup, and the map hasn't been confirmed
-	// as up to date since. The field version is then the map's version in the backup.
+	// restored is true if the map comes from a backup, and hasn't yet been confirmed as up to date.
+	// In that case, the version above is the one that the map had in the backup.
 	restored bool
 	// generation identifies this incarnation of the store, and is part of each map that is
 	// published from it. No other manager uses the same generation.
@@ -75,11 +75,12 @@ func (s *bucketStaleness) judge(stored storedMap, asked []string, answers map[st
 	}
 }
 
-// isStillOlder reports whether an earlier verdict, that the store is older than a node's map, still
-// holds regardless of what that node reports now. The evidence can disappear in two ways: the node
-// forgets its newer map in a restart, or unrelated writes raise the store's revision above that of
-// the map. Neither brings the store up to date. Only an adoption does that, and an adoption starts
-// a new generation of the store.
+// isStillOlder reports whether an earlier [cluster.StoreOlderError] still applies. Once a node has
+// shown a newer map, the store stays outdated until it is rebuilt from the nodes, which raises its
+// generation number.
+//
+// Comparing the versions again wouldn't do: the node forgets its map in a restart, and unrelated
+// writes raise the store's revision.
 func (m storedMap) isStillOlder(verdict *cluster.StoreOlderError) bool {
 	hadNewerMap := verdict.Published != store.Version{}
 	wasAdopted := !m.restored && m.generation > verdict.Stored.Generation

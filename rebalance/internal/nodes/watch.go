@@ -21,9 +21,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// A restarted KV engine has no buckets, and does not admit clients when they are created again. To
-// keep the outage short, a connection to each bucket on each of its nodes is watched, and a lost
-// bucket is recreated at once.
+// A restarted KV engine has no buckets, and refuses clients even after its buckets have been
+// recreated. To keep the outage short, the manager watches a connection to each bucket on each
+// node, and recreates a missing bucket at once.
 
 // WatcherName is the registered name of the process that [Nodes.Watcher] returns.
 const WatcherName = "watcher"
@@ -88,12 +88,13 @@ type nodeWatch struct {
 	bucketOn
 	log    *slog.Logger
 	cancel context.CancelFunc
-	// admitted is set when the janitor lets clients use the bucket on this node. It shows that the
-	// reply to a concurrent query, which may say that the node refuses clients, is out of date.
+	// admitted is cleared before each poll of the node, and set when the janitor lets clients in.
+	// If it is set after the poll, a reply that the node refuses clients may be out of date.
 	admitted atomic.Bool
 	// admission signals that the janitor has admitted clients.
 	admission chan struct{}
-	// edited signals that the node has missed an edit of the bucket.
+	// edited signals that an edit of the bucket didn't reach the node, so the stored settings must
+	// be applied to it.
 	edited chan struct{}
 }
 
@@ -326,8 +327,8 @@ func (w *nodeWatch) whileConnected(ctx context.Context, lost <-chan struct{}) {
 	}
 }
 
-// setQuota applies the stored quota to the node. It leaves the node's quota unchanged while the
-// store is known to be outdated, because an adoption reads the quota from the node.
+// setQuota applies the stored quota to the node, unless the store is known to be outdated. An
+// outdated store is later rebuilt from the nodes, so their quotas must not be overwritten.
 func (w *nodeWatch) setQuota(ctx context.Context) error {
 	if err := w.guard.Pass(ctx, Configure, w.bucket, w.node); err != nil {
 		return err
@@ -354,7 +355,8 @@ func (w *nodeWatch) isServer(ctx context.Context) bool {
 	return err == nil && slices.Contains(doc.Servers, w.node)
 }
 
-// errMaintenance means that a lost bucket is not recreated until the maintenance window ends.
+// errMaintenance means that a bucket is missing on a node, but won't be recreated there until the
+// maintenance window ends.
 var errMaintenance = errors.New("a maintenance window is open")
 
 func (w *nodeWatch) createAgain(ctx context.Context) error {

@@ -28,10 +28,9 @@ const (
 	// idleTimeout is how long a leader may be unable to work before it steps down. A leader is
 	// unable to work if its orchestrator doesn't answer, or if it reaches no agent.
 	idleTimeout = 10 * time.Second
-	// firstContactTimeout replaces idleTimeout for a leader that has never reached an agent, and
-	// knows of no fault of its own. In that case the agents may all be down, so that no standby
-	// could reach them either. The longer timeout keeps the leadership from passing quickly from
-	// one manager to the next.
+	// firstContactTimeout is how long an otherwise healthy leader may take to reach its first agent
+	// before it steps down. It is long because all agents may be down, and the managers would then
+	// keep passing the leadership around.
 	firstContactTimeout = time.Minute
 	// StepDownTimeout is how long a manager may take to stop once it has to hand over the
 	// leadership.

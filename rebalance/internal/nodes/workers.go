@@ -21,8 +21,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// Workers sends commands to the workers of all buckets. It refuses members whose KV
-// engine is not ours.
+// Workers sends commands to the workers of all buckets. It refuses to use a node whose KV engine
+// belongs to another cluster.
 type Workers struct {
 	members       *catalog.Members
 	router        *Router
@@ -78,9 +78,9 @@ func (w *Workers) StopOn(ctx context.Context, bucket, node string) error {
 	return err
 }
 
-// Renew ends all replications of a bucket into a node. If the bucket had a worker for that node,
-// Renew then starts a new one. For each vbucket, it returns the highest seqno up to which the node
-// may have acknowledged durable writes.
+// Renew restarts the worker that runs a bucket's replications into a node, which ends those
+// replications. If there was no worker, it starts none. For each vbucket, it returns the highest
+// seqno up to which the old replications may have acknowledged durable writes.
 //
 // The timeout only applies to ending the replications. The new worker is started even if ending
 // them fails.
@@ -95,9 +95,9 @@ func (w *Workers) Renew(ctx context.Context, timeout time.Duration, bucket, node
 	return confirmed, err
 }
 
-// renewRemote calls [Workers.Renew] for a node that has a remote agent, and does nothing for other
-// nodes. An earlier request to stop the bucket's worker may not have reached the agent, in which
-// case the agent is still replicating into the node.
+// renewRemote ends a bucket's replications into a node by calling [Workers.Renew], if the node has
+// a remote agent. Such an agent may have missed an earlier request to stop, and still be
+// replicating.
 func (w *Workers) renewRemote(ctx context.Context, bucket, node string) error {
 	if _, remote := w.members.AgentOf(node); !remote {
 		return nil
@@ -267,12 +267,11 @@ func (w *Workers) FurthestBehind(ctx context.Context, bucket string, wanted map[
 	return least
 }
 
-// endOldStreams makes a bucket's worker end the streams that may still be fed by an engine at some
-// node's former address. It is called when the worker has just accepted an epoch, and does nothing
-// if the worker has no such streams left to end.
+// endOldStreams ends the streams into a node that may still come from an engine at another node's
+// old address. Over such a stream, a replica could acknowledge that old engine's writes.
 //
-// If it fails, the worker's Prepare command counts as failed. The janitor then admits no clients to
-// any vbucket that has a copy on the worker's node.
+// It runs as the last step of [workercmd.Prepare]. If it fails, so does the command, and the
+// janitor admits no clients to any vbucket that has a copy on the node.
 func (w *Workers) endOldStreams(ctx context.Context, bucket, node string, epoch uint64) error {
 	before := w.members.Latest()
 	old := before.OldStreams[bucket]

@@ -26,15 +26,15 @@ type adoption struct {
 	*Control
 	bucket  string
 	without []string
-	// disaster is true if the cluster may have kept running on the skipped nodes before those nodes
-	// were lost. A manager on one of their machines may then have made changes that this store
-	// doesn't know of.
+	// disaster is true if the nodes that are permanently gone may have kept serving clients after
+	// this store was last written. Another manager may then have made changes that this store
+	// lacks.
 	disaster bool
 	// newest is the newest map on any node. The field from names that node.
 	newest publish.Published
 	from   string
-	// holders are the nodes that have some revision of that map. That is, their map is for the same
-	// bucket UUID, and was published from the same store.
+	// holders are the nodes whose map has the same bucket UUID as the newest map, and was published
+	// from the same store. Its revision may be older.
 	holders []string
 }
 
@@ -98,12 +98,9 @@ func (a *adoption) run(ctx context.Context) error {
 
 // doubtRecords discards or corrects the records that would do harm if they came from an outdated
 // store, such as those of unfinished operations.
-//
-// If the store was restored from a backup, the manager has already corrected them at startup. But
-// at startup it can't recognise a plain copy of a store, so it may have resumed a rebalance that is
-// recorded in the copy. That rebalance has failed, because the manager doesn't change a bucket
-// whose nodes have a newer map. doubtRecords therefore also cancels any pending retry of it.
 func (a *adoption) doubtRecords(ctx context.Context, doc store.BucketDoc) error {
+	// The manager may have resumed a rebalance from the outdated store. That rebalance has failed,
+	// and must not be retried.
 	if err := a.CancelRetry(ctx); err != nil {
 		return err
 	}
@@ -181,9 +178,9 @@ func (a *adoption) fromCopies(ctx context.Context) (doc store.BucketDoc, err err
 		info := answers[node][uint16(vb)]
 		if info.State != mcbp.VBucketActive {
 			holders := lists.Keep(members, func(node string) bool { return answers[node][uint16(vb)].HighSeqno > 0 })
-			// No copy is active. After a disaster, the only copies with data may be outside the
-			// chain. Put one of them into the chain, because a failover only promotes members of
-			// the chain.
+			// No copy is active. If the map is outdated (see the field disaster), the only copies
+			// with data may be outside the chain. Put one of them into the chain, because a
+			// failover only promotes members of the chain.
 			if a.disaster && len(holders) > 0 && len(lists.Intersect(holders, chain)) == 0 {
 				chain[len(chain)-1] = holders[0]
 			}
@@ -217,10 +214,11 @@ func replicasOf(vb uint16, members []string, copies map[string]map[uint16]kv.VBu
 	return replicas
 }
 
-// configure stores the bucket's settings as reported by the nodes that have its map. The settings
-// that are already in the store can't be trusted. They may predate an edit. They may also belong to
-// an earlier bucket with this name, and a restarted engine would then open that earlier bucket's
-// directory. Settings that only the manager uses are kept.
+// configure replaces the bucket's stored settings with those that its nodes report. Settings that
+// only the manager uses are kept.
+//
+// An outdated store may have missed an edit. It may even describe an earlier bucket of the same
+// name, and so name the wrong data directory.
 func (a *adoption) configure(ctx context.Context, servers []string) error {
 	stored, err := a.Creator.Stored(ctx, a.bucket)
 	known := err == nil
@@ -266,8 +264,8 @@ func (a *adoption) configure(ctx context.Context, servers []string) error {
 	if !known {
 		stored = nodes.StoredConfig{}
 	}
-	// If the engines have a higher maximum TTL than the store, it was raised after the store was
-	// copied. Record the increase, as the original edit did, except that its time is unknown.
+	// If the engines have a higher maximum TTL than the store, the store has missed an edit that
+	// raised the limit. Record that increase, with an unknown time.
 	if settings.LowersMaxTTL(config.BucketSettings, stored.BucketSettings) {
 		stored.TTLRaised, stored.TTLServers = cmp.Or(stored.TTLRaised, cluster.Unwatched), servers
 	}

@@ -48,13 +48,13 @@ func (a *adoption) readCopies(ctx context.Context, doc store.BucketDoc, members 
 	}
 	return engineconn.OnNodes(members, "asking for failover logs", func(node string) (nodeCopies, error) {
 		member, _ := a.Members.Member(node)
-		// A failed-over member may still report active copies that the failover has replaced. Leave
-		// those out, except in two cases:
+		// A failed-over member may still report active copies that the failover has replaced. Omit
+		// those copies from the result, except in two cases:
 		//
-		//   - The member is still a server of the bucket. The janitor then compares its copies with
-		//     the others.
-		//   - The adoption follows a disaster. Any of the member's copies may then be the last one
-		//     of its vbucket.
+		//   - The bucket still lists the member as a server. The janitor then compares its copies
+		//     with the others.
+		//   - Other nodes may have been lost with their data (a.disaster). Any of the member's
+		//     copies may then be the last one of its vbucket.
 		if member.Membership != cluster.FailedOver || slices.Contains(doc.Servers, node) || a.disaster {
 			return copies[node], nil
 		}

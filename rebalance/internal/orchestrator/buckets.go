@@ -70,9 +70,8 @@ func (c *Control) createBucket(ctx context.Context, config cluster.BucketConfig)
 	return c.Buckets.PublishAndWait(ctx, config.Name)
 }
 
-// createEverywhere creates a bucket on all active members. If that fails, the bucket is deleted
-// from them again. createEverywhere calls the function beforeStoring just before its final check
-// that the cluster is idle.
+// createEverywhere creates a bucket on all active members, and then stores it. On failure, it
+// deletes the bucket from the nodes. It calls beforeStoring just before [Control.storeNewBucket].
 func (c *Control) createEverywhere(ctx context.Context, config cluster.BucketConfig, beforeStoring func()) (err error) {
 	if config.VBuckets > settings.MaxVBuckets {
 		return settings.WrongBucketSize(config)
@@ -97,8 +96,8 @@ func (c *Control) createEverywhere(ctx context.Context, config cluster.BucketCon
 			return
 		}
 		c.Creator.UndoCreate(context.WithoutCancel(ctx), made, config.Name)
-		// A node can be removed while the bucket is being created, because only a bucket that is in
-		// the store protects its servers from removal.
+		// The bucket isn't in the store yet, so nothing has kept its nodes from being removed from
+		// the cluster meanwhile.
 		if errors.Is(err, cluster.ErrUnknownNode) {
 			err = fmt.Errorf("%w: a node was removed", cluster.ErrMembersChanging) // the caller starts again without it
 		}
@@ -162,9 +161,8 @@ func (c *Control) checkServers(ctx context.Context, servers []string) error {
 	return err
 }
 
-// storeNewBucket stores a bucket if its servers are still active members. An operation may begin
-// just after that check. Such an operation waits until the bucket is stored: see
-// [Control.awaitNewBuckets].
+// storeNewBucket stores a bucket if its servers are still active members. It holds a lock from the
+// check to the write, so that no server can be removed in between: see [Control.awaitNewBuckets].
 func (c *Control) storeNewBucket(ctx context.Context, config cluster.BucketConfig, doc store.BucketDoc) (store.BucketDoc, error) {
 	done, err := c.storingBucket.Take(ctx, "", "")
 	if err != nil {
@@ -180,10 +178,11 @@ func (c *Control) storeNewBucket(ctx context.Context, config cluster.BucketConfi
 	return c.Buckets.Create(ctx, doc)
 }
 
-// awaitNewBuckets waits until any bucket creation that has passed its final check has stored its
-// bucket. It is called by an operation that has just begun. That final check fails while an
-// operation is running, so no further bucket can appear until the operation ends. The operation
-// therefore can't overlook a new bucket that uses one of its nodes.
+// awaitNewBuckets waits for any running call of [Control.storeNewBucket], so that the caller can't
+// overlook a new bucket on a node that it is about to remove.
+//
+// The caller must be a running operation, such as a rebalance. Later calls of storeNewBucket then
+// fail until the operation ends.
 func (c *Control) awaitNewBuckets(ctx context.Context) error {
 	done, err := c.storingBucket.Take(ctx, "", "")
 	if err == nil {
@@ -236,10 +235,9 @@ func (c *Control) EditBucket(ctx context.Context, bucket string, edit cluster.Bu
 	return c.applyEdit(ctx, doc, edit)
 }
 
-// editPublishTimeout is how long an edit of a bucket waits for the nodes to get the new revision of
-// the map that the edit has caused. The edit waits in case the store is lost right afterwards: an
-// adoption then has to recover the bucket from the map on the nodes. A node that takes longer
-// doesn't hold up the edit, and gets the map later.
+// editPublishTimeout is how long an edit of a bucket waits for the nodes to get the updated map.
+// The wait ensures that the edit can be recovered from the nodes if the store is lost right
+// afterwards. A slower node gets the map later.
 const editPublishTimeout = 2 * time.Second
 
 // applyEdit stores an edit that has been checked, and sends it to the servers.
@@ -261,9 +259,9 @@ func (c *Control) applyEdit(ctx context.Context, doc store.BucketDoc, edit clust
 	if err != nil {
 		return change, err
 	}
-	// An edit that affects the engines also gives the map a new revision. A manager with an older
-	// store then sees that the nodes have a newer map, and leaves the bucket alone (the bucket is
-	// held) instead of restoring the old setting.
+	// If the edit affects the engines, give the map a new revision. A manager that is later started
+	// from an old copy of the store then sees a newer map on the nodes, and doesn't restore the old
+	// setting.
 	if nodes.EngineConfig(before) != nodes.EngineConfig(after) || before.TombstoneAge != after.TombstoneAge ||
 		(edit.Replicas != nil && *edit.Replicas != doc.Replicas) {
 		doc, err = c.Buckets.Update(ctx, bucket, func(doc *store.BucketDoc) error {
@@ -474,8 +472,8 @@ func (c *Control) oversizedQuotas(ctx context.Context, doc store.BucketDoc, quot
 // hashedVBuckets is how many vbuckets clients can tell apart: their hash of a key has 15 bits.
 const hashedVBuckets = 1 << 15
 
-// limitsOf returns a bucket's limitations, in one sentence each. The argument strict lists the
-// nodes whose KV engines refuse durable writes with that many replicas.
+// limitsOf returns a bucket's limitations, in one sentence each. The last argument lists the nodes
+// whose KV engines refuse durable writes because of the bucket's number of replicas.
 func limitsOf(vbuckets, replicas int, strict []string) (limits []string) {
 	if bits.OnesCount(uint(vbuckets)) != 1 {
 		limits = append(limits, fmt.Sprintf(
@@ -638,8 +636,8 @@ func (e *erasure) erase(ctx context.Context) error {
 }
 
 // mayServe returns the nodes that may be serving the bucket to clients, which are those with active
-// copies in its map. It omits a node whose engine is not running. When that engine starts again,
-// its copies are erased before it admits clients.
+// copies in its map. It omits nodes whose engines aren't running, because the pending flush or
+// deletion is applied to a restarted engine before it admits clients.
 func (e *erasure) mayServe() (names []string) {
 	for _, n := range e.NodeStatuses() {
 		if n.Problem != cluster.NodeRefused && slices.ContainsFunc(e.doc.Map, func(c vbmap.Chain) bool { return c.Active() == n.Node }) {

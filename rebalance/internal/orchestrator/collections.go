@@ -33,9 +33,9 @@ func (c *Control) ChangeCollections(ctx context.Context, bucket string, checksTT
 	})
 }
 
-// guardManifest checks whether the maximum TTLs in the manifest m may replace the stored ones now,
-// and calls commit if they may. Before the commit, it adds the changed maximum TTLs to the stored
-// history. After the commit, it records whether a maximum was raised.
+// guardManifest calls commit if the maximum TTLs in a new manifest pass [ttlEdit.check]. Before the
+// commit, it adds the changes to the bucket's [maxttl.History]. After the commit, it records
+// whether a maximum was raised.
 func (e ttlEdit) guardManifest(ctx context.Context, m collections.Manifest, commit func() error) error {
 	next, err := maxttl.Parse(settings.MaxTTL(e.stored.BucketSettings), m.Text())
 	if err != nil {

@@ -99,10 +99,11 @@ func (o *orchestrator) removeNodes(ctx context.Context, order rebalancer.Order) 
 	return failure
 }
 
-// finish saves the report. Success is announced only after the save: otherwise, if the manager
-// crashed in between, a rebalance that was announced as complete would later be reported as
-// interrupted. A stop is also announced only after the save, if the rebalance is one that the next
-// manager would otherwise continue. All other outcomes are announced at once.
+// finish saves a rebalance's report, and announces its end.
+//
+// A success is announced only after the save, or a crash could turn it into an interruption. If
+// interrupted rebalances are resumed, a stop waits for the save too, or a crash could undo the
+// stop.
 func (o *orchestrator) finish(c *actors.Context, report cluster.Report) {
 	report.RetryOf = o.run.retryOf
 	if report.Outcome == cluster.Stopped && o.run.stopped != nil {
@@ -119,17 +120,17 @@ func (o *orchestrator) finish(c *actors.Context, report cluster.Report) {
 	o.records.save(report, func() { self.Send(endStep{o.announceEnd, report}) })
 }
 
-// announceEnd announces the report before anything else starts: in the snapshot, as an event, on
-// the rebalance's handle and in the log. The order of these steps matters. The report can be read
-// by the time the state becomes idle, and it is in the event log and the metrics by the time Wait
-// returns.
+// announceEnd publishes a rebalance's report, and then lets the next operation start.
+//
+// The order of the steps matters. The report must be readable by the time the state becomes idle,
+// and must be in the event log and the metrics by the time Wait returns.
 func (o *orchestrator) announceEnd(c *actors.Context, report cluster.Report) {
 	if o.run == nil || o.run.id != report.ID {
 		return
 	}
-	// Let the janitor delete the old copies on returning nodes now. It has kept them in case a move
-	// could reuse them. But if the rebalance has failed because those copies have diverged, keep
-	// them: the operator has to decide about them, and will then start the rebalance again.
+	// Nodes that were added back have kept their old copies for the moves to reuse. Let the janitor
+	// delete those copies now, unless the rebalance failed because they have diverged. In that case
+	// the operator must decide what happens to them.
 	if !errors.As(report.Err, new(*cluster.DivergedCopies)) {
 		o.Janitor.EndReservations()
 	}

@@ -89,10 +89,9 @@ func (c *Control) checkAddressChange(ctx context.Context, change *addressChange,
 	facts.newID = found.Engine
 	facts.taken = found.Taken
 	facts.usedAsMember = found.Listed && !change.gaveID
-	// An engine that has already served as a member under another ID normally belongs to another
-	// node, and is refused. Skip that rule for [Control.FollowNodes], where several nodes may have
-	// changed addresses at once. This node's engine may have restarted at another member's old
-	// address, and the manager may have used it there under that member's name.
+	// An engine that has already served as a member is normally refused, as it probably belongs to
+	// another node. But [Control.FollowNodes] handles nodes that have swapped addresses, where the
+	// manager may have mistaken this node's engine for another member's.
 	if change.isFollowed {
 		facts.usedAsMember = false
 	}
@@ -126,12 +125,11 @@ func (c *Control) checkAddressChange(ctx context.Context, change *addressChange,
 // probeTimeout is short, because nothing usually answers at a node's old address.
 const probeTimeout = time.Second
 
-// checkPorts checks that all of a node's addresses lead to the same engine. They may not, because
-// the manager reaches the engine through its agent or its system port, while clients use the node's
-// address, and other nodes use its system port.
+// checkPorts checks that a node's address, its [cluster.Node.SystemPort] and its agent all lead to
+// the same engine.
 //
-// If a port leads to a different engine, the first result describes the mismatch. Otherwise it is
-// "". The second result has the error for each address that doesn't respond.
+// The first result describes a mismatch, or is "" if there is none. The second has the error for
+// each address that doesn't respond.
 func (c *Control) checkPorts(ctx context.Context, node cluster.Node) (why string, silent map[string]error) {
 	var addrs []string
 	if node.Agent != "" || node.SystemAddr() != node.Addr {

@@ -8,33 +8,33 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cluster"
 )
 
-// addressFacts are the inputs for deciding whether the engine at a node's new address, system port
-// or agent is the node's own. An engine loses its ID when it restarts, so a different ID alone
-// proves nothing.
+// addressFacts are the inputs for checking an edit of a node's addresses, which must still lead to
+// the node's own engine. An engine loses its ID when it restarts, so a different ID alone proves
+// nothing.
 type addressFacts struct {
 	from, to cluster.Node
 	// oldID is the last known ID of the node's engine, and newID that of the engine that was found.
 	// Either is empty if it is unknown.
 	oldID, newID string
-	// oldAnswers is true if the node's engine still answers at its old address, or through its old
-	// agent.
+	// oldAnswers is true if the node's engine can still be reached with the address or agent that
+	// the edit replaces.
 	oldAnswers bool
 	// exchanged is true if the edit passes an address from one node to another, and this node is
 	// one of the two.
 	exchanged bool
-	// usedAsMember means that the engine that was found has served as a member since it started.
+	// usedAsMember means that the engine at the node's new address has served as a cluster member
+	// since it started.
 	usedAsMember bool
-	// taken is set if the engine at the new address belongs to another cluster. sameAsMember is set
-	// if that engine belongs to another member of this cluster, whose address the edit doesn't
-	// change.
+	// taken is set if the engine at the node's new address belongs to another cluster. sameAsMember
+	// is set if that engine belongs to another member, and that member is keeping its address.
 	taken        *cluster.NodeTakenError
 	sameAsMember error
 	// mismatch and unreachable come from [Control.checkPorts]. They describe a port of the node
 	// that leads to a different engine, and the ports that don't respond.
 	mismatch    string
 	unreachable map[string]error
-	// probed means that the manager has asked the node's new agent to check the node's old address.
-	// oldRuns means that the node's old engine still answered there.
+	// probed means that the manager has checked, through the node's new agent, whether the node has
+	// left an engine running at its old address. oldRuns means that it has.
 	probed, oldRuns bool
 }
 
@@ -42,7 +42,7 @@ type addressFacts struct {
 type addressVerdict int
 
 const (
-	// refuseAddress rejects the address. It is returned together with an error.
+	// refuseAddress rejects the node's new address. This verdict comes with an error that says why.
 	refuseAddress addressVerdict = iota
 	// sameEngine accepts the new address, because the engine there has the same ID as the node's
 	// engine.

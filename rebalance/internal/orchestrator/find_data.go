@@ -15,17 +15,15 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// This file checks whether a store belongs to the nodes that a caller has named. Usually a matching
-// address proves that. But if all addresses have changed, only the nodes' data can prove it.
-// Another cluster may have the same node names, buckets and maps. It can't have the same failover
-// logs, because the UUIDs in those logs are random.
+// This file checks whether a store describes the same cluster as a given list of nodes. Usually it
+// is enough that a node has the address that the store lists for it. If all addresses have changed,
+// the nodes are recognised by their failover logs, whose random UUIDs no other cluster can share.
 
-// FindData checks whether the wanted nodes have the data of the members with the same names. It
-// skips wanted nodes whose names no member has. The first result has the answers, by node. The
-// second has an error for each node that can't be checked yet.
+// FindData checks whether each given node has the data of the member with the same name. It skips
+// nodes that aren't members. The first result has the answers, by node. The second has an error for
+// each node that can't be checked yet.
 //
-// A node that doesn't have the data isn't claimed for this cluster, so it can still join another
-// one.
+// A node that lacks the data remains free to join another cluster.
 func (c *Control) FindData(ctx context.Context, wanted []cluster.Node) (hasData map[string]bool, silent map[string]error, err error) {
 	var changes addressChanges
 	for _, to := range wanted {
@@ -56,9 +54,8 @@ func (c *Control) FindData(ctx context.Context, wanted []cluster.Node) (hasData 
 	return hasData, silent, context.Cause(ctx)
 }
 
-// hasDataOf reports whether the engine at a member's wanted address has that member's data. The
-// member's own name still resolves to its old address, so the engine is reached under the temporary
-// node name in trial.
+// hasDataOf reports whether the engine at a member's new address has that member's data. The last
+// argument is the temporary node name from [addressChange.trial].
 func (c *Control) hasDataOf(ctx context.Context, member, trial string) (bool, error) {
 	ctx, cancel := trialContext(ctx) // a warm-up continues, and a later call finds it complete
 	defer cancel()
@@ -74,9 +71,8 @@ func (c *Control) hasDataOf(ctx context.Context, member, trial string) (bool, er
 	return false, err
 }
 
-// hasBranchOf reports whether the engine that is reached under the temporary name trial has the
-// member's data for one bucket. It takes a failover UUID that one of the member's copies is known
-// to have, and looks for it in the engine's failover log for that vbucket.
+// hasBranchOf is like [Control.hasDataOf], but for one bucket. It takes a known failover UUID from
+// one of the member's copies, and looks for that UUID in the engine's failover log.
 func (c *Control) hasBranchOf(ctx context.Context, doc store.BucketDoc, member, trial string) (bool, error) {
 	branch, err := c.Janitor.Repairer.Sample(ctx, doc, member)
 	if err != nil || branch.UUID == 0 {
@@ -93,10 +89,9 @@ func (c *Control) hasBranchOf(ctx context.Context, doc store.BucketDoc, member, 
 	}), err
 }
 
-// releaseAgent undoes a side effect of checking a member's new address. Any agent that answers the
-// manager thereby joins its cluster. So releaseAgent tells the agent that was contacted, under the
-// temporary name trial, to leave the cluster again, unless it has turned out to be the member's own
-// agent.
+// releaseAgent tells the agent at a member's new address to leave the cluster, unless it is the
+// member's own agent. This is needed because an agent joins the cluster merely by answering the
+// manager. The last argument is the temporary node name from [addressChange.trial].
 func (c *Control) releaseAgent(ctx context.Context, member, trial string) {
 	own, _ := c.Router.Remote.Peer(member)
 	tried, _ := c.Router.Remote.Peer(trial)

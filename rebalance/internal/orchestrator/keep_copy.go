@@ -60,10 +60,9 @@ func (c *Control) KeepCopy(
 		if d.Kind == cluster.DiffersBehind && d.Active == choice.Node && found[d.VB].IsUnreadable(d.Active) {
 			continue // the replica can't catch up until the unreadable documents are gone
 		}
-		// Require all replicas to have caught up, even those that are about to be replaced. Until
-		// they have, the active may still hold uncommitted durable writes from before it was
-		// promoted. If deleting a replica then left too few copies for a majority, the active would
-		// abort those writes.
+		// Refuse if any replica differs or lags, even one that is about to be replaced. The active
+		// may be waiting for that replica to acknowledge durable writes, and could abort them if
+		// the replica were deleted.
 		if d.Replica != "" || d.Kind == cluster.NotCompared {
 			return nil, fmt.Errorf("the copy of vb %d on %s %w: %s", d.VB, cmp.Or(d.Replica, choice.Node), cluster.ErrNotInSync, d.Text)
 		}

@@ -41,8 +41,9 @@ func RetryWhileMembersChange(ctx context.Context, request func(context.Context) 
 	}
 }
 
-// repairChanged runs the janitor on a bucket that has just been created or flushed, and returns
-// what it couldn't repair there. The run may cover other callers' buckets too.
+// repairChanged runs the janitor on a bucket that has just been created or flushed. The first
+// result describes what the janitor couldn't repair in that bucket. The second is an error of the
+// janitor run as a whole.
 func (c *Control) repairChanged(ctx context.Context, reason, bucket string) (problem, err error) {
 	var report cluster.JanitorReport
 	err = RetryWhileMembersChange(ctx, func(ctx context.Context) (err error) {

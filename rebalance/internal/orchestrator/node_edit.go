@@ -71,9 +71,9 @@ func (c *Control) Republish(ctx context.Context) error {
 // addressChange is a change of a node's address, system port or agent.
 type addressChange struct {
 	from, to cluster.Node
-	// sameEngine and sameAgent mean that the node's old engine and old agent, respectively, answer
-	// at the new addresses. gaveID means that the engine at the new address had no ID, and was
-	// given one.
+	// sameEngine and sameAgent mean that the node keeps its engine and its agent, respectively,
+	// despite the change of address. gaveID means that the engine at the new address had no ID yet,
+	// and the manager has assigned one.
 	sameEngine, sameAgent, gaveID bool
 	// These flags are only set by [Control.FollowNodes], which changes the addresses of all nodes
 	// at once:
@@ -89,8 +89,9 @@ type addressChange struct {
 // whoever requests the change has to guarantee that the old engine and its agent have stopped.
 func (ac addressChange) leavesEngine() bool { return ac.from.Addr != ac.to.Addr && !ac.sameEngine }
 
-// trial returns the node at its new addresses under a temporary name, because its own name still
-// resolves to the old ones.
+// trial returns the node with its new addresses and a temporary name, so that the manager can try
+// those addresses before storing them. Commands sent to the node's real name still go to the old
+// addresses.
 func (ac addressChange) trial() cluster.Node {
 	ac.to.Name += "@" + cmp.Or(ac.to.Agent, ac.to.SystemAddr())
 	return ac.to
@@ -244,11 +245,12 @@ func (c *Control) withdrawIDs(ctx context.Context, changes addressChanges) {
 }
 
 // stopReplications stops the replications into a node whose address is about to change. Otherwise
-// the node's old and new agents would keep closing each other's connections.
+// the node's old and new agents would both replicate into it, and keep breaking each other's
+// connections.
 //
-// If the old agent doesn't answer, but the node moves to a different engine, the change can still
-// go ahead. stopReplications then waits until the old agent's session with the manager has expired.
-// At that point the agent discards any commands that it still has queued.
+// If the old agent doesn't answer, stopReplications fails, unless the node keeps that agent or gets
+// a different engine. In those cases it waits for the agent's session to expire, which discards the
+// agent's queued commands.
 func (c *Control) stopReplications(ctx context.Context, ac addressChange, buckets []string) error {
 	name := ac.from.Name
 	defer c.Janitor.Repairer.StreamsInterrupted(name)
@@ -259,8 +261,8 @@ func (c *Control) stopReplications(ctx context.Context, ac addressChange, bucket
 			continue
 		}
 		peer, _ := c.Router.Remote.Peer(name)
-		// The old agent isn't connected, so it can't be told to stop the workers. Go ahead without
-		// that, if the node keeps the same agent or moves to a different engine.
+		// Don't try to reach a disconnected agent if it can't compete with a new agent for the same
+		// engine. The code below the loop waits for its session to expire instead.
 		if peer.State != remote.Connected && ac.to.Agent != "" && (ac.leavesEngine() || ac.sameAgent) {
 			err = errAgentSilent
 			break

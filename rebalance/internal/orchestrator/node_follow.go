@@ -15,10 +15,10 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/util/resolve"
 )
 
-// When machines get their addresses from a pool, node A may turn up at the address of member B,
-// which is dead or has lost its disk. This is a deadlock: B can't be failed over without the copies
-// on A, but A can't be given the address while B has it. So B is displaced: it gets a placeholder
-// address that leads nowhere.
+// When machines get their addresses from a pool, member A may restart at the address of member B,
+// which is dead or has lost its disk. B's failover needs the replicas on A, but the manager can't
+// record A's new address while B has it. To break this deadlock, B is displaced: it gets a
+// placeholder address that leads nowhere.
 
 // SilentNodes returns an error for each wanted node that is new or has a new address, and whose
 // engine doesn't answer there. It changes no engine, so other operations may run meanwhile.
@@ -37,8 +37,8 @@ func (c *Control) SilentNodes(ctx context.Context, wanted []cluster.Node) (map[s
 	names := changes.names()
 	_, silent := engineconn.Each(names, func(name string) (struct{}, error) {
 		trial := changes[slices.Index(names, name)].trial()
-		// This method only probes the address. A real change of this node's address may be running
-		// at the same time under the same temporary name, so add a suffix to keep the two apart.
+		// Add a suffix to the temporary name from [addressChange.trial], because a concurrent edit
+		// of this node's address would use the same name.
 		trial.Name += "?"
 		defer c.Members.Try(trial, name)()
 		if err := c.Engines.Ping(limited, trial.Name); err != nil {
@@ -122,15 +122,11 @@ func displace(from cluster.Node) addressChange {
 	return addressChange{from: from, to: to, isDisplaced: true}
 }
 
-// possible returns the changes of address that can be carried out. The parameter refused maps the
-// names of nodes to the reasons why their changes were refused, and those changes are left out.
+// possible returns the address changes that can be carried out. It omits those of the nodes in the
+// first argument, which maps node names to the reasons for refusing them.
 //
-// If a node moves to an address that another member still has, that member must make way. The
-// result then includes a change that gives the member a placeholder address.
-//
-// There is one exception: a node without data may not displace a member with data. The only proof
-// that a node has really moved is that its copies are found at the new address, and such a node has
-// none. Its change is added to the refused ones.
+// If a node moves to an address that another member still has, the result also moves that member to
+// a placeholder address.
 func (ac addressChanges) possible(refused map[string]error, withData []string, inUse func(cluster.Node, string) error) addressChanges {
 	isAccepted := func(c addressChange) bool { return !c.isDisplaced && refused[c.from.Name] == nil }
 	var possible addressChanges
@@ -140,6 +136,8 @@ func (ac addressChanges) possible(refused map[string]error, withData []string, i
 		case isAccepted(c):
 			possible = append(possible, c)
 		case i < 0:
+		// A node without data must not displace a member with data. Only its copies could prove
+		// that the node has really moved to that address.
 		case slices.Contains(withData, c.from.Name) && !slices.Contains(withData, ac[i].from.Name):
 			refused[ac[i].from.Name] = inUse(ac[i].to, c.from.Name)
 			return ac.possible(refused, withData, inUse) // that node may now be in the way itself

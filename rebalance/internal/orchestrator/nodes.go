@@ -78,7 +78,8 @@ func (c *Control) AddNode(ctx context.Context, node cluster.Node) error {
 	return nil
 }
 
-// nameTaken is the error for adding a node under the name of this member.
+// nameTaken is the error for adding a node whose name is already in use. Its value is the existing
+// member.
 type nameTaken cluster.Node
 
 func (e nameTaken) Error() string {
@@ -213,11 +214,9 @@ func (c *Control) failoverCall(request catalog.Failover) operationCall {
 	return operationCall{failing: request.Nodes, work: func(ctx context.Context) (any, error) { return c.Failovers.Run(ctx, request) }}
 }
 
-// refuseWaiting refuses to rebalance a bucket that still depends on a failed-over node. A failover
-// can skip a bucket, which then keeps its copies on the node, and waits for the node to return.
-//
-// A rebalance of that bucket would either fail, or remove the bucket's data from the node. It would
-// also cancel the rebuild of the other buckets' replicas.
+// refuseWaiting refuses to rebalance a bucket that still has copies on a failed-over node. That
+// happens when the failover skipped the bucket, to wait for the node's return. A rebalance would
+// either fail, or remove the bucket's data from the node.
 func (c *Control) refuseWaiting(ctx context.Context, request cluster.Request) error {
 	if len(c.Members.FailedOver()) == 0 {
 		return nil
@@ -354,9 +353,9 @@ func (c *Control) removeNode(ctx context.Context, name string) error {
 	return err
 }
 
-// dropDuplicateName prepares the removal of a member whose KV engine is also an active member under
-// another name. In all buckets, it replaces the given name with that other name, so that no bucket
-// needs the member any more. It does nothing for other members.
+// dropDuplicateName prepares the removal of a member whose address leads to the same KV engine as
+// that of another, active member. In all buckets, it replaces the given name with the other
+// member's name. It does nothing if there is no such member.
 func (c *Control) dropDuplicateName(ctx context.Context, name string) error {
 	var names *cluster.TwoNamesError
 	if !errors.As(c.Guard.Problem(nodes.Look, "", name), &names) {

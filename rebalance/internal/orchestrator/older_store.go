@@ -25,12 +25,12 @@ import (
 // no such mark. It is only noticed when the nodes turn out to have a newer map, and its records are
 // corrected when an operator adopts that map.
 
-// DoubtRestoredRecords discards or corrects the records that would do harm if they are outdated,
-// such as those of unfinished operations. It only acts if the store was restored from a backup, and
-// has buckets that haven't been confirmed as up to date or adopted since.
+// DoubtRestoredRecords discards or corrects the records that would do harm if they came from an old
+// backup, such as those of unfinished operations. It does nothing once all restored buckets have
+// been confirmed as up to date.
 //
-// It must be called before any process starts. The processes would resume the unfinished
-// operations. They would also confirm the buckets, after which DoubtRestoredRecords does nothing.
+// It must be called before the manager's actors start, because they would resume those operations
+// and confirm the buckets.
 func (c *Control) DoubtRestoredRecords(ctx context.Context) error {
 	restored, err := c.Buckets.Copied(ctx)
 	if err != nil || len(restored) == 0 {
@@ -51,9 +51,9 @@ func (c *Control) DoubtRestoredRecords(ctx context.Context) error {
 	return c.discardPendingWork(ctx)
 }
 
-// doubtRecordsOf corrects those records of a bucket that may be false in an outdated store: what
-// the janitor knows about the bucket's replicas, and the history of its maximum TTLs. The caller
-// has to deal with the bucket's pending flushes and deletions.
+// doubtRecordsOf makes the manager stop relying on two of a bucket's records, because the store may
+// be an old copy: the state of the replicas, and the history of the maximum TTLs. The caller has to
+// deal with the bucket's pending flushes and deletions.
 func (c *Control) doubtRecordsOf(ctx context.Context, doc store.BucketDoc) error {
 	if err := c.Janitor.Repairer.AfterRestore(ctx, doc); err != nil {
 		return err
@@ -83,13 +83,7 @@ func (c *Control) discardPendingWork(ctx context.Context) error {
 }
 
 // correctMemberships updates the store for members that were failed over or added back after the
-// store was copied. It must be called once the adopted map is in the store. There are two cases:
-//
-//   - A member that the store lists as failed over has copies in the adopted map. It is in use
-//     again, so it is marked as active. Otherwise the next rebalance would move its copies away.
-//   - A member that the store lists as active is needed by no bucket. It may have been failed over
-//     without its engine noticing, and still have active copies. If so, it is marked as failed
-//     over, because the janitor only sets such leftover copies to dead on failed-over members.
+// store was copied. It must be called after the map from the nodes has been stored.
 func (a *adoption) correctMemberships(ctx context.Context, adopted store.BucketDoc) error {
 	docs, err := a.Buckets.List(ctx)
 	if err != nil {
@@ -97,11 +91,15 @@ func (a *adoption) correctMemberships(ctx context.Context, adopted store.BucketD
 	}
 	active, failedOver := a.Members.ByMembership()
 	corrected := map[string]cluster.Membership{}
+	// A failed-over member with copies in the map is in use again. Mark it as active, or the next
+	// rebalance would move its copies away.
 	for _, name := range settings.NamesOf(failedOver) {
 		if slices.Contains(adopted.Map.Nodes(), name) && !a.mayHaveStrayActives(ctx, docs, name) {
 			corrected[name] = cluster.Active
 		}
 	}
+	// An active member that no bucket uses may have been failed over, and still have active copies.
+	// Mark such a member as failed over, so that the janitor sets those copies to dead.
 	for _, name := range settings.NamesOf(active) {
 		isNeeded := slices.ContainsFunc(docs, func(doc store.BucketDoc) bool { return catalog.Needs(doc, name) })
 		if !isNeeded && a.mayHaveStrayActives(ctx, docs, name) {

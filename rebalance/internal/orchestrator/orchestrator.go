@@ -70,13 +70,12 @@ type (
 	// the pending retry.
 	pendingRetryCall struct{}
 	cancelRetryCall  struct{}
-	// idleCall checks that no operation is running, and otherwise fails with an error that names
-	// the operation. If orYielding is set, it ignores an automatic rebalance that would stop by
-	// itself to make way for the caller.
+	// idleCall is a request that fails if an operation is running. If orYielding is set, an
+	// automatic rebuild or failback doesn't count, because an [urgentCall] can stop it.
 	idleCall    struct{ orYielding bool }
 	stopOverdue struct{ run string }
-	// commandRecorded reports the result of storing a command to a rebalance for the next manager.
-	// err is nil if the command was stored.
+	// commandRecorded reports the result of saving a stop, pause or resume command in the store.
+	// err is nil if the command was saved.
 	commandRecorded struct {
 		from actors.From
 		call controlCall
@@ -213,8 +212,9 @@ func (o *orchestrator) start(c *actors.Context, caller int, run *runningRebalanc
 	return accepted
 }
 
-// recordControl handles a command to a rebalance. If the next manager would continue the rebalance,
-// a stop, pause or resume is first written to the store, so that the next manager obeys it too.
+// recordControl handles a command to a rebalance. If rebalances are resumed after a manager's
+// crash, it first saves a stop, pause or resume command in the store, so that the command survives
+// the crash too.
 func (o *orchestrator) recordControl(c *actors.Context, from actors.From, m controlCall) {
 	var record func(*unfinishedRebalance)
 	switch command := m.command.(type) {
@@ -367,9 +367,8 @@ func (o *orchestrator) handleReplicationChanged(c *actors.Context, event dcp.Eve
 // movedNodeInterval is how often to check whether a node is up at its new address.
 const movedNodeInterval = time.Second
 
-// handleNodeMoved waits until a node is up at its new address and the cluster is idle, and then has
-// the node repaired. It only acts during a maintenance window. At other times, the janitor's
-// automatic runs repair the node.
+// handleNodeMoved runs the janitor once a node is up at its new address and the cluster is idle.
+// This is only needed during a maintenance window, when the janitor doesn't run automatically.
 func (o *orchestrator) handleNodeMoved(c *actors.Context, m nodeMoved) {
 	isUp := func(n cluster.NodeStatus) bool {
 		return n.Node == m.to.Name && n.State == cluster.NodeUp && (n.Agent == nil || n.Agent.State == cluster.AgentConnected)

@@ -30,8 +30,9 @@ type orchestratorMachine struct {
 	// run does only one thing: it stops a returning node from serving outdated copies. That is
 	// urgent, so it is the only kind of run that may start during a rebalance.
 	outdated bool
-	// retries is how many more times a failed janitor run is retried early, without waiting for the
-	// usual interval, because a restarted engine may still be refusing clients.
+	// retries is how many more times a failed janitor run is retried without waiting for the usual
+	// interval. It is set when an engine restarts, because the engine refuses clients until the
+	// janitor has admitted them.
 	retries int
 	// inMaintenance means that a maintenance window is open, so the janitor does not run
 	// automatically.
@@ -40,15 +41,16 @@ type orchestratorMachine struct {
 	// They finish the repair of a node whose address has changed during the window.
 	followUps int
 
-	// operation is the current failover or change of members. It has to wait for the janitor to
-	// stop, and begun is set once it has actually started.
+	// operation is the current failover or membership change. begun is false while that operation
+	// is still waiting for the janitor to stop.
 	operation operation
 	begun     bool
 	// waiting is the failover that starts next. Its ID is 0 if there is none.
 	waiting operation
 }
 
-// orchestratorEffect is an action that an [orchestratorMachine] asks its process to carry out.
+// orchestratorEffect is an action that an [orchestratorMachine] asks the [orchestrator] to carry
+// out.
 type orchestratorEffect interface{ isOrchestratorEffect() }
 
 type (
@@ -67,7 +69,7 @@ type (
 		// Buckets limits the run to these buckets; nil means all.
 		Buckets []string
 	}
-	// rescheduleJanitor replaces the time of the next periodic run.
+	// rescheduleJanitor restarts the timer for the next periodic janitor run, with the given delay.
 	rescheduleJanitor struct{ After time.Duration }
 	// cancelJanitor cancels the current run so that the next one can start. Its end is still
 	// reported to orchestratorMachine.handleJanitorDone.
@@ -212,9 +214,9 @@ func (m *orchestratorMachine) wantJanitor(caller int, reason string, buckets ...
 	}
 	if m.state != cluster.Idle {
 		if caller == 0 {
-			// The janitor can't run during an operation, so automatic requests are normally
-			// dropped. But these three are queued, because no later run is guaranteed to do their
-			// work.
+			// The janitor can't run during a rebalance or similar operation, so automatic requests
+			// for a run are normally dropped. Requests with these three reasons are queued instead,
+			// because the nodes might otherwise never be repaired.
 			if reason == janitor.ReasonReturned || reason == reasonMaintenance || reason == janitor.ReasonOutdated {
 				m.runOnceMore(reason, nil)
 			}
@@ -262,14 +264,14 @@ func (m *orchestratorMachine) handleNodeReturn(restarted bool) []orchestratorEff
 	return effects
 }
 
-// maxFollowUps limits the periodic janitor runs that are allowed during a maintenance window to
-// finish the repair of a node with a new address. Without a limit, a replica that never catches up
-// would keep the janitor running for the whole window.
+// maxFollowUps limits the extra janitor runs after a node's address has changed during a
+// maintenance window, when the janitor is otherwise off. Without a limit, a replica that never
+// catches up would keep the janitor running for the whole window.
 const maxFollowUps = 30
 
-// handleMovedNodeUp runs the janitor for a node that has become reachable at its new address during
-// a maintenance window. The janitor has already run once after the change of address, but the node
-// may not have been reachable yet at that time.
+// handleMovedNodeUp runs the janitor when a node has become reachable at its new address during a
+// maintenance window. No automatic run would repair the node, because the window suspends those
+// runs.
 func (m *orchestratorMachine) handleMovedNodeUp() []orchestratorEffect {
 	m.retries, m.followUps = restartRetries, maxFollowUps
 	return m.wantJanitor(0, reasonMembers)
@@ -280,8 +282,8 @@ func (m *orchestratorMachine) handleMovedNodeUp() []orchestratorEffect {
 // have caught up. A long interval would delay that.
 const catchUpInterval = 2 * time.Second
 
-// restartRetries limits the janitor's early retries after an engine's restart, because the failure
-// may be permanent.
+// restartRetries is how many times a failed janitor run is retried promptly after an engine has
+// restarted. Further attempts wait for the usual interval.
 const restartRetries = 3
 
 // handleJanitorReported handles the report of a janitor run. interval is the usual time
@@ -380,8 +382,8 @@ func (m *orchestratorMachine) failoverAfter(caller int, run string) ([]orchestra
 	return m.begin(operation{ID: caller, State: cluster.FailingOver, Run: run}), true
 }
 
-// change handles a request for a change of members. "Change of members" covers any work that must
-// run exclusively, such as a flush or an adoption.
+// change handles a request to run work in the state [cluster.ChangingMembers]. Despite its name,
+// that state is also used for other work that must run alone, such as a flush.
 func (m *orchestratorMachine) change(caller int) []orchestratorEffect {
 	if m.state != cluster.Idle {
 		return []orchestratorEffect{answerCaller{ID: caller, Err: m.whyBusy()}}

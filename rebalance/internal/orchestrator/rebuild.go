@@ -42,7 +42,8 @@ func (c *Control) rebuild(ctx context.Context, request cluster.Request) (*Run, e
 	return c.run(ctx, order)
 }
 
-// HasAddedBack reports whether a node has been added back that may have old copies of a bucket.
+// HasAddedBack reports whether any node that was added back after a failover may still have old
+// copies of the bucket.
 func (c *Control) HasAddedBack(ctx context.Context, doc store.BucketDoc) bool {
 	return c.Planner.HasReturning(ctx, doc, settings.NamesOf(c.Members.Active()))
 }

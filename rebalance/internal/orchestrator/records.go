@@ -38,8 +38,8 @@ const (
 
 // storedReport is a report together with its error, which the report's own JSON omits.
 //
-// These records need no correction if the store is replaced with an older copy. The copy merely
-// lacks the later reports, and the manager never changes a node because of a report.
+// Restoring an old backup of the store merely loses the later reports. That is harmless, because
+// the manager sends no commands based on a report.
 type storedReport struct {
 	Schema int            `json:"schema"`
 	Report cluster.Report `json:"report"`
@@ -372,7 +372,8 @@ func (r *records) interruptedReport(ctx context.Context, now time.Time) (_ runni
 			// before it could continue it. Continue it now, without a second report.
 			return runningRecord{Report: known[i], Kind: record.Kind, Unfinished: record.Unfinished}, false, nil
 		}
-		// The rebalance ended properly, and only the record was left.
+		// The rebalance has ended and has its report, but the record that marks it as running
+		// wasn't deleted.
 		if err := r.clearRunning(ctx, record.Report.ID); err != nil {
 			return runningRecord{}, false, err
 		}
@@ -454,7 +455,8 @@ type unfinishedRebalance struct {
 	// Chosen and RefusesExpiry are as in [rebalancer.Order]. Since 0.9.
 	Chosen        rebalancer.Chosen `json:"chosen,omitempty"`
 	RefusesExpiry bool              `json:"refuses_expiry,omitempty"`
-	// AllowsLoss is as in [rebalancer.Order]. Since 1.0.
+	// AllowsLoss means that the operator accepts the loss of documents, as in [rebalancer.Order].
+	// Since 1.0.
 	AllowsLoss bool `json:"allows_loss,omitempty"`
 	// Targets are the maps to move to, by bucket, if they have been decided.
 	Targets map[string]vbmap.Map `json:"targets,omitempty"`
@@ -474,8 +476,9 @@ type unfinishedRebalance struct {
 	Check retryCheck `json:"check"`
 }
 
-// maxFruitless is how many managers in a row may be lost without completing a move. After that, the
-// rebalance itself is assumed to be what kills them, and isn't restarted.
+// maxFruitless is how many managers in a row may die while running the same rebalance, without
+// completing a move. After that, the rebalance is assumed to be what kills them, and the next
+// manager doesn't resume it.
 const maxFruitless = 3
 
 // newUnfinished describes a rebalance that has just begun.
@@ -498,8 +501,9 @@ func newUnfinished(request rebalancer.Order, report cluster.Report) *unfinishedR
 	return u
 }
 
-// order returns the order that starts the rebalance again. Releases before 0.9 don't store the kind
-// of a rebalance, so order infers the kind from the fields Graceful, RebuildOnly and Chosen.
+// order returns the [rebalancer.Order] that restarts the rebalance. Releases before 0.9 don't store
+// the kind of a rebalance, so the kind is inferred from the fields Graceful, RebuildOnly and
+// Chosen.
 func (u *unfinishedRebalance) order(report cluster.Report) rebalancer.Order {
 	order := rebalancer.Order{
 		Kind:     rebalancer.Rebalance,
@@ -578,7 +582,7 @@ func (p *Parts) readRetryCheck(ctx context.Context, request rebalancer.Order) (c
 	return check, nil
 }
 
-// inBackground runs a write that must outlast the orchestrator's process.
+// inBackground runs a write in a goroutine that continues even if the orchestrator actor exits.
 func (r *records) inBackground(write func()) {
 	r.saving.Start(func() error { write(); return nil }, func(crash error) { task.Report(r.Log, crash) })
 }

@@ -90,12 +90,12 @@ type Control struct {
 	// concurrent creation. It also makes the engines get edits in the order in which the edits were
 	// stored.
 	bucketEdits enginecmd.KeyedLock
-	// storingBucket is held from the last check of a new bucket's servers until it is stored.
+	// storingBucket is held by [Control.storeNewBucket], so that a node's removal can wait for a
+	// bucket that is about to be stored.
 	storingBucket enginecmd.KeyedLock
-	// unreadyBuckets is the number of new buckets that aren't ready yet. A bucket counts from the
-	// last check of its servers until the janitor has set it up. While the number isn't 0, a call
-	// that starts a rebalance has to wait. Otherwise the rebalance could miss the new bucket, and
-	// would keep the janitor from setting it up.
+	// unreadyBuckets is the number of new buckets that are being stored, or that the janitor has
+	// yet to set up. A rebalance doesn't start until it is 0, because the rebalance could miss such
+	// a bucket, and would keep the janitor from setting it up.
 	unreadyBuckets atomic.Int32
 	// additions has a lock for each node that is being added.
 	additions enginecmd.KeyedLock
@@ -224,8 +224,8 @@ func (c *Control) checkRequest(request cluster.Request) (cluster.Request, error)
 	return request, nil
 }
 
-// run starts a rebalance. Who has requested it, and why, is taken from the [cluster.Origin] in ctx.
-// If ctx doesn't say, the order's fields Who and Reason apply.
+// run starts a rebalance. The requester and the reason come from the [cluster.Origin] in ctx, and
+// default to those in the [rebalancer.Order].
 func (c *Control) run(ctx context.Context, order rebalancer.Order) (*Run, error) {
 	origin := cluster.OriginOf(ctx, order.Who, order.Reason)
 	order.Who, order.Reason = origin.Who, origin.Reason
@@ -239,8 +239,8 @@ func (c *Control) run(ctx context.Context, order rebalancer.Order) (*Run, error)
 		return nil, err
 	}
 	if c.Resumes() {
-		// Wait until the rebalance is recorded, so that the next manager can continue it once this
-		// call has returned. Ignore a failed wait: the rebalance has started anyway.
+		// Wait until the rebalance is in the store, so that another manager can resume it if this
+		// one dies. Ignore a failed wait: the rebalance has started anyway.
 		_, _ = run.await(ctx, true)
 	}
 	return run, nil
@@ -326,8 +326,9 @@ func (c *Control) KeepThrottle(ctx context.Context, throttle cluster.Throttle) e
 	return c.SetThrottle(ctx, throttle)
 }
 
-// ResumeThrottle restores a throttle that an operator has set with [Control.KeepThrottle] under an
-// earlier manager. It does nothing if the throttle in the configuration has changed since then.
+// ResumeThrottle restores the rebalance throttle that [Control.KeepThrottle] saved under an earlier
+// manager. The saved throttle overrides the configured one, unless the configured one has changed
+// since.
 func (c *Control) ResumeThrottle(ctx context.Context) error {
 	doc, _, err := c.Members.Read(ctx)
 	if err == nil && doc.Throttle != nil && doc.Throttle.Instead == c.Settings.Load().Throttle {

@@ -20,7 +20,7 @@ type (
 	retryDue struct{ timer int }
 )
 
-// considerRetry passes the end of a rebalance to the retry machine. A retry uses the same nodes.
+// considerRetry tells the [retryMachine] that a rebalance has ended. A retry uses the same nodes.
 func (o *orchestrator) considerRetry(c *actors.Context, request rebalancer.Order, report cluster.Report) {
 	o.forgetInherited()
 	if len(request.Keep) == 0 && request.Kind != rebalancer.GracefulFailover {

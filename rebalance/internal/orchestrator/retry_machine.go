@@ -13,7 +13,7 @@ import (
 type retryMachine struct {
 	config cluster.RetryConfig
 	state  cluster.RetryState
-	// wanted is the operation to retry, and run the ID of the retry while it is running.
+	// wanted is the operation to retry. While the retry is in progress, run holds its rebalance ID.
 	wanted retryOperation
 	run    string
 	// timer identifies the current timer, so that outdated ones are ignored.
@@ -36,14 +36,14 @@ type retryOperation struct {
 	Interrupted bool
 }
 
-// retryCheck holds, as text, the parts of the cluster's state that must not change between a
-// failure and its retry.
+// retryCheck describes the cluster's state as text, for comparison. The retry of a failed rebalance
+// is cancelled if this state has changed since the failure.
 type retryCheck struct {
-	// The fields describe these parts of the cluster:
+	// Each field is a list in text form:
 	//   - Failed: the failed-over members.
-	//   - Groups: the server groups of the nodes that stay.
+	//   - Groups: the server groups and weights of the nodes that stay.
 	//   - Buckets: the names, UUIDs and replica counts of all buckets.
-	//   - Members: all members. This only matters for a graceful failover.
+	//   - Members: all members, if the operation to retry is a graceful failover.
 	Failed  string `json:"failed,omitempty"`
 	Groups  string `json:"groups,omitempty"`
 	Buckets string `json:"buckets,omitempty"`
@@ -69,9 +69,9 @@ type (
 		After time.Duration
 		Timer int
 	}
-	// startRetry starts the rebalance again. The orchestrator first passes the new rebalance's ID
-	// to retryMachine.recordRetry. It then calls retryMachine.handleStarted if the rebalance has
-	// started, or retryMachine.handleRefusal if it could not start.
+	// startRetry asks the orchestrator to start the rebalance again. The orchestrator must first
+	// pass the new rebalance's ID to [retryMachine.recordRetry], so that the machine can tell the
+	// retry from other rebalances.
 	startRetry struct{ Operation retryOperation }
 	// retryGivenUp reports that there will be no further retry.
 	retryGivenUp struct {
@@ -137,7 +137,9 @@ func (m *retryMachine) schedule() []retryEffect {
 	return []retryEffect{armRetry{After: m.config.After, Timer: m.timer}}
 }
 
-// handleCheck handles the state of the cluster, either at the failure or before the retry.
+// handleCheck handles the result of a [readRetryCheck]. Just after a rebalance has failed, it
+// remembers the cluster's state. When the retry is due, it starts the retry if that state is
+// unchanged.
 func (m *retryMachine) handleCheck(check retryCheck, err error) []retryEffect {
 	checking := m.checking
 	m.checking = notChecking
@@ -160,7 +162,7 @@ func (m *retryMachine) handleCheck(check retryCheck, err error) []retryEffect {
 	return []retryEffect{startRetry{now}}
 }
 
-// handleDue handles the end of the delay.
+// handleDue handles the expiry of the timer for a pending retry.
 func (m *retryMachine) handleDue(timer int) []retryEffect {
 	if m.state != cluster.RetryPending || timer != m.timer || m.checking != notChecking {
 		return nil
@@ -216,8 +218,8 @@ func (m *retryMachine) forget() {
 	m.checking = notChecking
 }
 
-// pending returns the pending retry, nil if there is none. The orchestrator fills in
-// when it is due.
+// pending returns the pending retry, or nil if there is none. The machine has no clock, so the
+// orchestrator adds the retry's due time.
 func (m *retryMachine) pending() *cluster.PendingRetry {
 	if m.state == cluster.RetryNotPending {
 		return nil

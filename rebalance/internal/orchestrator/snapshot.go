@@ -17,8 +17,8 @@ type Snapshot struct {
 	state cluster.State
 	// current is the running rebalance.
 	current *Run
-	// runs are the most recent rebalances, including the current one, and reports the most recent
-	// reports. Both are newest first.
+	// runs and reports hold the most recent rebalances and their reports, newest first. The current
+	// rebalance is included in runs.
 	runs    []*Run
 	reports []cluster.Report
 	// retry is the pending retry.
@@ -34,7 +34,7 @@ type Repair struct {
 	Bucket cluster.JanitorBucketReport
 }
 
-// maxReports is how many reports and handles are kept.
+// maxReports is how many recent rebalances and reports a [Snapshot] keeps.
 const maxReports = 5
 
 // NewSnapshot returns the snapshot of a manager that has just started.
@@ -96,7 +96,8 @@ func (s *Snapshot) JanitorEnded(report cluster.JanitorReport) {
 	}
 }
 
-// forgetJanitor drops the result for a bucket that has been replaced.
+// forgetJanitor drops the janitor's last result for a bucket. That result is obsolete once the
+// bucket has been flushed, deleted, or recovered from its nodes.
 func (s *Snapshot) forgetJanitor(bucket string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -23,8 +23,8 @@ import (
 // Package maxttl has the rules. A "limit" in this file is a maximum TTL.
 
 const (
-	// ttlCheckTimeout is how long an edit waits for servers and copies. The edit holds the
-	// bucket's lock meanwhile, so other edits have to wait too.
+	// ttlCheckTimeout is how long an edit of a maximum TTL waits for servers to answer, or for
+	// vbucket copies to catch up. Other edits of the bucket are blocked meanwhile.
 	ttlCheckTimeout  = 5 * time.Second
 	ttlCheckInterval = 200 * time.Millisecond
 )
@@ -36,10 +36,9 @@ type ttlEdit struct {
 	stored  nodes.StoredConfig
 	limits  maxttl.Limits
 	history maxttl.History
-	// share sends the bucket's collections manifest to the given nodes, which requires the lock on
-	// the bucket's collections. If the edit holds that lock, share uses it, so that the edit
-	// doesn't deadlock. Otherwise share is [publish.Publisher.ShareManifest], which takes the lock
-	// itself.
+	// share sends the bucket's collections manifest to the given nodes. It is normally
+	// [publish.Publisher.ShareManifest], which locks the bucket's collections. A caller that
+	// already holds that lock supplies a function that doesn't lock, to avoid a deadlock.
 	share func(ctx context.Context, bucket string, nodes []string) error
 }
 
@@ -111,7 +110,8 @@ func (e ttlEdit) editBucketTTL(ctx context.Context, edit cluster.BucketEdit) (ch
 	return change, err
 }
 
-// askServers returns the settings of the nodes that are servers now.
+// askServers asks each of the bucket's servers for its settings. It rereads the list of servers,
+// which may have changed since the edit began.
 func (e ttlEdit) askServers(ctx context.Context) (map[string]nodes.Running, error) {
 	doc, err := e.Buckets.Get(ctx, e.doc.Name)
 	if err != nil {
@@ -171,10 +171,9 @@ func (e ttlEdit) checkLimits(next maxttl.Limits) error {
 	return nil
 }
 
-// check returns an error unless it is safe to change to the new maximum TTLs now.
-// [ttlEdit.checkLimits] covers the copies that will be built later, and check adds the existing
-// ones: a copy that hasn't received an earlier edit yet might apply the new values wrongly. Where
-// that can happen, check waits for the copies to catch up, and fails if they don't.
+// check returns an error unless it is safe to change to the new maximum TTLs now. Besides calling
+// [ttlEdit.checkLimits], it may wait for the vbucket copies to persist earlier edits, and fails if
+// they don't. [maxttl.History.MustWait] explains why.
 func (e *ttlEdit) check(ctx context.Context, next maxttl.Limits) error {
 	if err := e.checkLimits(next); err != nil {
 		return err

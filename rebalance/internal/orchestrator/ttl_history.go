@@ -27,9 +27,9 @@ import (
 // might be down by then, and nobody could tell what its copies have on disk.
 
 type (
-	// ttlsModified makes the orchestrator call [orchestrator.confirmTTLs], because a collection's
-	// maximum TTL has been modified. ttlsChecked reports that the background work of that call has
-	// ended.
+	// ttlsModified is the message that a collection's maximum TTL has changed. The orchestrator
+	// then checks in the background whether all copies have persisted the change, and gets
+	// ttlsChecked when that check has ended.
 	ttlsModified struct{}
 	ttlsChecked  struct{ again bool }
 )
@@ -38,9 +38,9 @@ type (
 // UUIDs. It is short, because an edit of a maximum TTL can proceed without them.
 const branchesTimeout = 500 * time.Millisecond
 
-// confirmTTLs finds out which changes to maximum TTLs all vbucket copies have on disk, and records
-// that. It does so in the background, by calling [Control.confirmTTLsOf] for each bucket that has
-// collections. A bucket for which that fails is tried again at the janitor's next tick.
+// confirmTTLs marks a change to a maximum TTL as confirmed if every vbucket copy has persisted it.
+// It works in the background, and calls [Control.confirmTTLsOf] for each bucket that has
+// collections. Failures are retried at the janitor's next tick.
 func (o *orchestrator) confirmTTLs(c *actors.Context) {
 	if o.confirmingTTLs {
 		return
@@ -96,9 +96,9 @@ func (e ttlEdit) saveHistory(ctx context.Context, h maxttl.History) error {
 	return e.Creator.Change(ctx, e.doc.Name, func(stored *nodes.StoredConfig) { stored.TTLHistory = h })
 }
 
-// branches returns a checksum of the failover log UUIDs of the bucket's active copies, or 0 if a
-// server doesn't answer. The checksum changes whenever a vbucket is flushed or recreated, which
-// [maxttl.History.After] needs to know.
+// branches returns the checksum that [maxttl.History.After] takes, or 0 if a server doesn't answer.
+// The checksum covers the failover UUIDs of the bucket's active copies, so it changes whenever a
+// vbucket is flushed or recreated.
 func (e ttlEdit) branches(ctx context.Context) uint32 {
 	ctx, cancel := context.WithTimeout(ctx, branchesTimeout)
 	defer cancel()

@@ -62,8 +62,8 @@ func (o *orchestrator) stopRun(c *actors.Context, kind rebalancer.Kind, why erro
 	}
 }
 
-// handleDeferred handles the calls that were waiting for a rebalance to yield, once that rebalance
-// has ended. If a failover was waiting too, it has begun by now, and the calls are refused.
+// handleDeferred handles each [urgentCall] that was waiting for an automatic rebalance to stop. A
+// waiting failover has already begun by now, and makes those calls fail.
 func (o *orchestrator) handleDeferred(c *actors.Context) {
 	deferred := o.deferred
 	o.deferred = nil
@@ -75,8 +75,8 @@ func (o *orchestrator) handleDeferred(c *actors.Context) {
 }
 
 // checkBeforeYield returns an error if it is already clear that a node can't be added back, for
-// example because it is down. Adding a node back stops a running automatic rebuild or failback, so
-// this check comes first, to avoid stopping that rebalance in vain.
+// example because it is down. Adding a node back stops any automatic rebalance, so checking first
+// avoids stopping one in vain.
 func (c *Control) checkBeforeYield(ctx context.Context, name string) error {
 	if err := c.call(ctx, idleCall{orYielding: true}); err != nil || c.CurrentRun() == nil {
 		return err
@@ -96,7 +96,8 @@ func (c *Control) checkBeforeYield(ctx context.Context, name string) error {
 	return c.checkPresent(name)
 }
 
-// A node that counts as down is checked again for a moment, because it may have just started.
+// [Control.checkBeforeYield] polls a node for a few seconds before giving up on it, because the
+// node may have just started.
 const (
 	rechecks        = 12
 	recheckInterval = 250 * time.Millisecond

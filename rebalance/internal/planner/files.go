@@ -45,9 +45,8 @@ func (p *Planner) ChooseFiles(ctx context.Context, bucket string, plans []move.P
 	facts.choose(plans)
 }
 
-// othersWithFiles returns the other buckets for which a node might be downloading data files. These
-// are the buckets whose settings allow, or may allow, new copies to be built from files rather than
-// over DCP.
+// othersWithFiles returns the buckets, apart from the given one, whose new copies may be built by
+// downloading data files rather than over DCP. It includes any bucket whose settings can't be read.
 func (p *Planner) othersWithFiles(ctx context.Context, bucket string) ([]string, error) {
 	all, err := p.Buckets.Choose(ctx, nil)
 	return slices.DeleteFunc(all, func(other string) bool {

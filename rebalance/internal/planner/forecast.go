@@ -28,7 +28,8 @@ type Forecaster struct {
 type forecast struct {
 	doc   store.BucketDoc
 	nodes []cluster.Node
-	// basis is a hash of the map and the nodes.
+	// basis is a hash of the forecast's inputs, from [basisOf]. The forecast is reused as long as
+	// that hash stays the same.
 	basis uint64
 	// done is closed once moves is set. moves is 0 if no target map can be computed.
 	done  chan struct{}

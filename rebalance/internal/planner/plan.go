@@ -88,7 +88,8 @@ func CheckBucket(plan *cluster.Plan, doc store.BucketDoc) error {
 }
 
 // PlannedTarget returns the target map of one of a plan's buckets. It fails if the bucket's map has
-// changed, but accepts new servers.
+// changed since the plan was made. Adding nodes to the bucket's list of servers doesn't count as a
+// change.
 func PlannedTarget(plan *cluster.Plan, doc store.BucketDoc) (vbmap.Map, error) {
 	p := bucketPlan(plan, doc.Name)
 	return p.Target, checkSameMap(p, doc, NodeNames(plan))

@@ -340,9 +340,9 @@ func GracefulTarget(doc store.BucketDoc, nodes []string) (vbmap.Map, error) {
 		if len(lists.Exclude(chain.Members(), nodes...)) == 0 && len(chain.Members()) > 0 {
 			unsafe.Lost[doc.Name] = append(unsafe.Lost[doc.Name], uint16(vb))
 		}
-		// If the vbucket keeps its active, leave its chain as it is, even if one of the nodes to be
-		// failed over has a replica. Putting that node at the end of the chain would take a vbucket
-		// move, which would have to wait for the disks of those nodes.
+		// If the vbucket keeps its active, keep its whole chain. [vbmap.GracefulFailover] puts the
+		// failing nodes last, but that reordering would cost a vbucket move, which would have to
+		// wait for those nodes to persist their data.
 		if old := doc.Map[vb]; chain.Active() == old.Active() {
 			target[vb] = old.Clone()
 		}

@@ -14,7 +14,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// Rebuild selects which chains a rebuild fills.
+// Rebuild selects the chains whose missing replicas a rebalance should recreate.
 type Rebuild uint8
 
 const (
@@ -35,7 +35,7 @@ type Copy struct {
 
 // Avoid says where a rebuild must not put replicas.
 type Avoid struct {
-	// Nodes lists the nodes to avoid, by bucket.
+	// Nodes lists, by bucket, the nodes that must not get new replicas.
 	Nodes  map[string][]string
 	Copies []Copy
 	// Leaving are nodes that only get a replica if no other node can take it.
@@ -74,8 +74,8 @@ func Fill(doc store.BucketDoc, members []cluster.Node, which Rebuild, avoid Avoi
 			}
 		}
 	}
-	// A node that was chosen for an early slot may have been given many more copies since, so check
-	// each choice again.
+	// The loop above chose each node without knowing the later choices, so the copies may be spread
+	// unevenly. Revisit each choice now that all slots are filled.
 	for vb, chain := range filled {
 		for place, node := range chain {
 			if node != doc.Map[vb][place] {
@@ -92,9 +92,11 @@ type filler struct {
 	members []cluster.Node
 	avoid   Avoid
 	groups  map[string]string
-	// copies is the number of vbucket copies on each node. inShort is, for each node, the number of
-	// empty slots in the chains that include the node. The node can't fill those slots, because it
-	// has a copy of those vbuckets already.
+	// copies is the number of vbucket copies on each node.
+	//
+	// inShort counts, for each node, the empty slots that it can't fill because it is already in
+	// their chains. Ties go to the node with the higher count, which has fewer chances to get a
+	// replica.
 	copies, inShort map[string]int
 }
 

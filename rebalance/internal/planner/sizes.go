@@ -20,9 +20,9 @@ type surveys struct {
 // moves.
 const surveysValidFor = 30 * time.Second
 
-// recentSurvey is like [Planner.survey], but reuses the answers that [Planner.CheckRebuildRoom] has
-// recently collected. A survey is expensive, because an engine opens every data file to answer it.
-// The result may include nodes that the caller didn't ask for.
+// recentSurvey is like [Planner.survey], but reuses a recent result from
+// [Planner.CheckRebuildRoom], because an engine has to open every data file to report the sizes of
+// its copies. The result may include nodes that the caller didn't ask for.
 func (p *Planner) recentSurvey(ctx context.Context, bucket string, nodes []string) map[string]capacity.Node {
 	if last := p.checked.Load(); last != nil && time.Since(last.began) < surveysValidFor {
 		has := last.byBucket[bucket]
@@ -51,7 +51,8 @@ func (p *Planner) SetSizes(ctx context.Context, bucket string, plans []move.Plan
 	}
 }
 
-// hasSize reports whether the sizes that an engine reports for a copy cover all its documents.
+// hasSize reports whether the size of a copy is known. The size in memory is only enough if all
+// documents are resident.
 func hasSize(c capacity.Size) bool {
 	return c.Items == 0 || c.DiskBytes > 0 || (c.MemoryBytes > 0 && c.NonResident == 0)
 }

@@ -61,13 +61,13 @@ type progressTotals struct {
 	items         itemCount
 }
 
-// New returns the machine of a rebalance that counts as stuck after going without progress for
-// stuckAfter.
+// New returns a [Machine] that tracks the progress of one rebalance. The first argument is how long
+// the rebalance may go without progress before it counts as stuck.
 func New(stuckAfter time.Duration, now time.Time) *Machine {
 	return &Machine{stuckAfter: stuckAfter, advanced: now}
 }
 
-// Listed sets the number of buckets.
+// Listed records that the rebalance has listed the buckets to work on, and how many there are.
 func (m *Machine) Listed(buckets int, now time.Time) {
 	m.buckets, m.advanced = buckets, now
 }
@@ -106,7 +106,7 @@ func (m *Machine) PlannedMoves(plans []move.Plan, now time.Time) {
 	m.advanced = now
 }
 
-// Counted sets how many documents the new copies need.
+// Counted records the number of documents that must be transferred to build each new copy.
 func (m *Machine) Counted(needs []CopyNeed) {
 	for _, need := range needs {
 		if p := m.moves[need.VB]; p != nil {
@@ -218,7 +218,8 @@ func (m *Machine) Ended(vb uint16, err error, now time.Time) {
 	m.advanced = now
 }
 
-// Finishing handles the end of the bucket's moves.
+// Finishing records that the current bucket's moves have ended, and enters
+// [cluster.StageFinishing].
 func (m *Machine) Finishing(now time.Time) {
 	m.stage, m.advanced = cluster.StageFinishing, now
 }

@@ -148,8 +148,8 @@ func (p *moveProgress) setMissing(node string, left uint64) (advanced bool) {
 	return advanced
 }
 
-// fraction returns the completed fraction of the move, from 0 to 1. If the documents have been
-// counted, the backfill accounts for most of the move.
+// fraction returns the completed fraction of the move, from 0 to 1. The backfill counts as 80%. A
+// backfill in progress counts as 0 if its total number of documents is unknown.
 func (p *moveProgress) fraction() float64 {
 	const backfill = 0.8
 	if p.isBackfilled() {
@@ -241,7 +241,7 @@ func (c itemCount) amount() cluster.Amount {
 	return cluster.Amount{Done: c.done, Total: c.total, Known: cluster.PartlyCounted}
 }
 
-// CopyNeed is how many documents a new copy needs.
+// CopyNeed says how many documents must be transferred to build a vbucket's new copy on a node.
 type CopyNeed struct {
 	VB    uint16
 	Node  string

@@ -38,8 +38,9 @@ type progressSample struct {
 // first. It is used to compute the speed of the moves.
 type rateSamples []progressSample
 
-// add appends a sample, unless the previous one is less than sampleInterval old. It drops the
-// oldest samples as long as the rest still span both a time of rateWindow and rateMoves moves.
+// add appends a sample, unless the previous one is less than sampleInterval old. It drops old
+// samples that are no longer needed to cover the last rateWindow of time and the last rateMoves
+// moves.
 func (rs *rateSamples) add(latest progressSample) {
 	s := *rs
 	if len(s) > 0 && latest.at.Sub(s[len(s)-1].at) < sampleInterval {
@@ -72,8 +73,9 @@ func (rs rateSamples) estimate(now progressSample) (rate cluster.Rate, remaining
 	if work <= 0 || work < min(1, planned/100) {
 		return rate, 0, false // too little data for an estimate
 	}
-	// Leave the time since the last progress out of the average time per move. That idle time
-	// belongs to a step that hasn't ended yet, so it is only a lower bound on the step's duration.
+	// Compute the average time per move without the time since the last progress, because that time
+	// went into unfinished work. Subtract it from the estimate instead. If the rebalance stalls,
+	// let the estimate grow with the stall.
 	left, idle := planned-now.work, now.at.Sub(now.worked).Seconds()
 	seconds := max(left*(span-idle)/work-idle, min(left, 1)*idle)
 	if items := now.items.amount(); items.Known == cluster.Counted && rate.Items > 0 {

@@ -46,13 +46,9 @@ type (
 	listChanged struct{}
 )
 
-// refusedInterval is the delay between the announcer's attempts to update a bucket's collections
-// and capabilities after a node has come back.
-//
-// It is short for the sake of a bucket whose engines have all restarted. The [Guard] then blocks
-// the update until the janitor has compared the vbucket copies with the store. The update should
-// follow promptly, because it recovers any collections that the store doesn't know of, and clients
-// can't use those until then.
+// refusedInterval is the delay before the announcer retries a failed or refused update of a
+// bucket's collections and capabilities, after a node has come back. It is short because clients
+// may be unable to use some collections until the update succeeds.
 const refusedInterval = 250 * time.Millisecond
 
 func (a *announcer) Init(c *actors.Context) error {
@@ -167,9 +163,8 @@ func (p *Publisher) announce(ctx context.Context, doc store.BucketDoc) error {
 }
 
 // Clients returns the information for clients that is published with a bucket's map: the manager's
-// addresses, and the capabilities that all servers support. It asks the servers for their
-// capabilities. The caller passes the list that was last published, which stands in for any server
-// that doesn't answer.
+// addresses, and the capabilities that all servers support. A server that doesn't answer is assumed
+// to have the capabilities that were last published, which the caller passes in.
 func (p *Publisher) Clients(ctx context.Context, bucket string, earlier, servers []string) store.ClientInfo {
 	answers, failed := engineconn.Each(servers, func(node string) ([]string, error) {
 		agreed, err := enginecmd.Ask(ctx, p.Send, p.Limit, node, bucket, enginecmd.ReadFeatures{Want: capabilityFeatures()})
@@ -218,9 +213,8 @@ func (p *Publisher) sendToOtherMembers(ctx context.Context, bucket string) {
 
 // sendToGuest sends a bucket's map to a cluster member that doesn't serve the bucket.
 //
-// The node may become a server at any moment, and then gets its maps from the publisher's process.
-// Nodes accept any map, so this call could overwrite a newer one. To prevent that, it holds the
-// lock on the node's configuration throughout.
+// The node may start serving the bucket at any moment, and then also gets maps from the publisher's
+// process. Both senders hold the same lock, so that an older map can't overwrite a newer one.
 func (p *Publisher) sendToGuest(ctx context.Context, at target) error {
 	done, err := p.Locks.Take(ctx, at.bucket, at.node)
 	if err != nil {

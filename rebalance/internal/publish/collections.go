@@ -50,9 +50,9 @@ func (p *Publisher) LockCollections(ctx context.Context, bucket string) (Collect
 // Change applies an edit to the bucket's collections, in the store and on the servers. See
 // [collections.Change] for the results.
 //
-// While the store may be outdated, the publisher's [Guard] forbids all changes. Even then, an edit
-// that would fail anyway gets its usual error. That matters to the many applications that try to
-// create their collections at every start, and expect to be told that they already exist.
+// Change refuses all edits as long as the store may be outdated. An invalid edit still gets its
+// usual error, because many applications create their collections at every start, and expect to be
+// told that they already exist.
 func (l CollectionsLock) Change(ctx context.Context, edit collections.Edit, guard collections.Guard) (uid uint64, err error) {
 	m := l.publisher.forClient(l.bucket)
 	hold := m.checkNotHeld(ctx)
@@ -102,9 +102,8 @@ func (p *Publisher) SettleSoon(ctx context.Context, bucket string) error {
 	return collections.Settle(ctx, p.forClient(bucket))
 }
 
-// NewConflict returns the conflict between the servers' collections that has been recorded for a
-// bucket since the last call of [Publisher.SettleSoon] began, or nil if there is none. It doesn't
-// block.
+// NewConflict returns the last recorded conflict between the collections on a bucket's servers, or
+// nil. Each call of [Publisher.SettleSoon] clears that record first. NewConflict doesn't block.
 func (p *Publisher) NewConflict(bucket string) *collections.Conflict {
 	found, _ := p.conflicts.Load(bucket)
 	conflict, _ := found.(*collections.Conflict)
@@ -116,8 +115,8 @@ func (p *Publisher) Manifest(ctx context.Context, bucket string) (collections.Ma
 	return collections.Current(ctx, readOnly{p.forClient(bucket)})
 }
 
-// readOnly is a [collections.Bucket] for callers that only read the manifest. It wraps [manifests],
-// but keeps working while the [Guard] blocks the bucket because the store may be outdated.
+// readOnly is a [collections.Bucket] for callers that only read the manifest. Unlike the
+// [manifests] that it wraps, it works even if the store may be outdated.
 type readOnly struct{ *manifests }
 
 // Load reads the bucket's collections and servers from the store. If the store is known to be
@@ -131,9 +130,9 @@ func (m readOnly) Load(ctx context.Context) (r collections.Record, servers []str
 	return r, servers, err
 }
 
-// forClient returns access to the manifests on a bucket's servers, for a client's request. It skips
-// nodes that are known to be dead, because waiting for them would delay everyone who needs the
-// bucket's lock.
+// forClient returns the [manifests] to use for a client's request. They skip servers that are known
+// to be dead, because the caller may hold the lock on the bucket's collections, and waiting would
+// delay other requests.
 func (p *Publisher) forClient(bucket string) *manifests {
 	servers := func(doc store.BucketDoc) []string { return doc.Servers }
 	return &manifests{Publisher: p, bucket: bucket, choose: servers, readTimeout: min(p.Limit, clientReadTimeout), skipsGone: true}
@@ -309,9 +308,9 @@ func (m *manifests) write(ctx context.Context, w collections.Write) error {
 	return err
 }
 
-// checkMayClear returns an error if it is unsafe to overwrite a foreign collections manifest on a
-// node. That is the case if the node isn't a server of the bucket yet, but has an active vbucket
-// copy: the copy would drop its collections along with the old manifest.
+// checkMayClear returns an error if a node is joining the bucket, but already has an active vbucket
+// copy. Replacing that node's collections manifest with an unrelated one would make the copy drop
+// its collections.
 func (m *manifests) checkMayClear(ctx context.Context, node string) error {
 	if slices.Contains(m.doc.Servers, node) {
 		return nil

@@ -36,7 +36,7 @@ type bucketMap struct {
 	Target vbmap.Map
 	// TLS means that the addresses are for TLS.
 	TLS bool
-	// Clients has the other settings that are published with the map.
+	// Clients has the bucket's capabilities and the manager's addresses.
 	Clients store.ClientInfo
 	// Settings are the bucket's stored settings.
 	Settings Settings
@@ -113,15 +113,16 @@ type nodeListJSON struct {
 	Revision int64           `json:"rev"`
 	Epoch    int64           `json:"revEpoch"`
 	NodesExt []configNodeExt `json:"nodesExt"`
-	// Stored says how recent the store was when this list was built from it. It is the highest
-	// revision of any bucket's document. A list never replaces one with a higher value, which
-	// protects against a manager with an outdated store.
+	// Stored is the highest revision of any bucket's document at the time when this list was built.
+	// A node's list is never replaced by a list with a lower Stored, which protects against a
+	// manager with an outdated store.
 	//
 	// Comparing Revision wouldn't work, because Revision also grows when the list changes without a
 	// write to the store.
 	Stored int64 `json:"storeRev,omitempty"`
-	// Partial means that the listed nodes may not serve all buckets at the moment. So if a node
-	// refuses a bucket, that doesn't prove that the user lacks access to it.
+	// Partial means that no node currently serves all buckets. A client that is refused a bucket
+	// normally lacks access to it, but in this case the bucket may just be unavailable on that
+	// node.
 	Partial bool `json:"partial,omitempty"`
 	// Standalone lists the buckets that the node began to serve by itself, without a manager, when
 	// it started.
@@ -310,7 +311,7 @@ type Published struct {
 	// published so that the setting can be recovered from the nodes' map if the store is lost or
 	// outdated. Since 0.9.
 	TombstoneAge cluster.Lifetime `json:"tombstoneAge"`
-	// TombstoneEdit is as in [Settings]. Since 0.9.
+	// TombstoneEdit is when TombstoneAge was last changed: see [Settings]. Since 0.9.
 	TombstoneEdit time.Time `json:"tombstoneEdit"`
 }
 
@@ -389,13 +390,13 @@ type config struct {
 	// management is the manager's address for clients.
 	management manager
 
-	// The other fields are only set for the list of nodes.
+	// The remaining fields are only set for the [NodeList], not for a bucket's map.
 
 	// byBucket has the servers of each bucket, as of the time when this list of nodes was built.
 	byBucket map[string][]string
-	// unlisted are the servers that are left out of the list of nodes, because they serve fewer
-	// buckets than others do. The list is still sent to them, but no caller waits for that, since
-	// they may be down.
+	// unlisted are the servers that the list omits, because they might refuse a client's bucket, as
+	// a restarted node does. They are still sent the list, but no caller waits for that, since they
+	// may be down.
 	unlisted []string
 	// stored and partial are as in [nodeListJSON].
 	stored  int64
