@@ -11,15 +11,13 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 )
 
-// FirstManifest gives a new bucket an initial collections manifest if it needs one, and returns
-// that manifest. Otherwise it returns nil.
+// FirstManifest replaces any collections manifest that a new bucket has inherited. Engines up to
+// version 7.6 may still have the manifest of an earlier bucket on disk. If a node has one,
+// FirstManifest sets a default manifest with a higher uid on all nodes, and returns it. Otherwise
+// it returns nil.
 //
-// Engines up to version 7.6 may still have the manifest of an earlier bucket on disk. To replace
-// it, FirstManifest sends all nodes a default manifest with a higher uid.
-//
-// The exception is a bucket that has found existing data on disk, and so has to keep the
-// collections of that data. The last parameter lists the nodes with such data. If there are any,
-// FirstManifest sends nothing and returns nil.
+// The last parameter lists the nodes on which the bucket starts with existing data. Such data must
+// keep its collections, so FirstManifest replaces nothing unless that list is empty.
 func (p *Publisher) FirstManifest(ctx context.Context, bucket string, nodes, used []string) ([]byte, error) {
 	found, unread := engineconn.Each(nodes, func(node string) (collections.Manifest, error) {
 		m, _, err := p.readManifest(ctx, bucket, node, enginecmd.ReadManifest{})

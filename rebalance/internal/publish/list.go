@@ -34,12 +34,14 @@ type List struct {
 	nodeListJSON
 	node string
 	send enginecmd.Send
-	// Refused means that we lack the privilege to read the list, and so to change it.
+	// Refused means that the engine doesn't let us read its list of nodes. We can't change the list
+	// either in that case.
 	Refused bool `json:"-"`
 }
 
-// ReadList returns the list on an engine, an empty one if it has none. A caller that goes on to
-// change it must hold the node's lock in Locks.
+// ReadList returns the list of cluster nodes that an engine gives to its clients, or an empty list
+// if the engine has none. A caller that goes on to change the list must hold the node's lock in
+// Locks.
 func ReadList(ctx context.Context, send enginecmd.Send, node string) (list List, err error) {
 	list.node, list.send = node, send
 	published, err := enginecmd.Ask(ctx, send, 0, node, NodeList, enginecmd.ReadMap{})
@@ -56,24 +58,24 @@ func ReadList(ctx context.Context, send enginecmd.Send, node string) (list List,
 	return list, nil
 }
 
-// provisionalRevision is the revision of the list of nodes that [List.Introduce] sends to an engine
-// that has none, only to store the engine's [Identity] with it. It is the lowest revision that
-// engines accept, and all regular lists have higher ones.
+// provisionalRevision marks a list of nodes as the placeholder that [List.Introduce] sends to a new
+// engine. It is the lowest revision that engines accept, so any published list supersedes the
+// placeholder.
 const provisionalRevision = 1
 
-// IsPublished reports whether the engine has received a regular list of nodes, which shows that it
-// has been in use. The placeholder list that [List.Introduce] sends doesn't count.
+// IsPublished reports whether a manager has published a list of nodes to the engine, which means
+// that the engine has been in use. The placeholder list that [List.Introduce] sends doesn't count.
 func (l *List) IsPublished() bool {
 	return len(l.NodesExt) > 0 && (l.Epoch != firstGeneration || l.Revision != provisionalRevision)
 }
 
-// Introduce marks the engine as part of a cluster, by storing the given [Identity] on it. An engine
-// that already has its own UUID keeps it. Introduce reports whether the engine had none, and so was
-// given the UUID from the identity.
+// Introduce marks the engine as part of a cluster, by storing the given [Identity] on it. An
+// existing engine UUID ([Identity].Engine) is never replaced. Introduce reports whether it has
+// assigned a new one.
 //
 // Engines can only store an identity as part of their list of nodes, and an empty list crashes some
-// SDKs. So if the engine has no regular list yet, Introduce gets the cluster's list from the given
-// function, and sends that along.
+// SDKs. So if no list has been published to the engine yet, Introduce sends a placeholder, with the
+// nodes that the given function returns.
 func (l *List) Introduce(ctx context.Context, as Identity, current func(context.Context) ([]byte, error)) (given bool, err error) {
 	if l.Engine != "" && l.ClusterUUID == as.ClusterUUID && l.ClusterName == as.ClusterName && len(l.NodesExt) > 0 {
 		return false, nil
@@ -112,9 +114,8 @@ func (l *List) set(ctx context.Context, content any) error {
 	return enginecmd.Exec(ctx, l.send, 0, l.node, NodeList, enginecmd.Publish{Epoch: l.Epoch, Revision: l.Revision, Config: config})
 }
 
-// replace overwrites the engine's list of nodes, which l describes, with a new list. The cluster
-// and engine identity in l is carried over. If the engine's list was built from a more recent state
-// of the store than the new one, replace does nothing.
+// replace sends the engine a new list of nodes in place of l, preserving the engine's [Identity].
+// It does nothing if l is more recent than the new list.
 func (l *List) replace(ctx context.Context, generation int64, ready config) error {
 	list := List{Identity: l.Identity, node: l.node, send: l.send}
 	if err := json.Unmarshal(ready.config, &list.nodeListJSON); err != nil {
@@ -132,9 +133,9 @@ func (l *List) replace(ctx context.Context, generation int64, ready config) erro
 		switch {
 		case !reflect.DeepEqual(l.NodesExt, list.NodesExt) || l.Partial != list.Partial:
 			list.Revision++
-		// The list is unchanged, so don't send it. The exception is an empty engine UUID: the
-		// caller may have just cleared the identity in l, and only sending the list clears it on
-		// the engine.
+		// The nodes are unchanged, so there is nothing to send. But if l.Engine is empty, the
+		// caller may have just cleared l.Identity, and the list must be sent to clear it on the
+		// engine too.
 		case l.Engine != "":
 			return nil
 		}

@@ -55,8 +55,8 @@ func (p *Publisher) IsAdmitted(bucket, node string) bool {
 	return p.listing.admits[target{bucket, node}]
 }
 
-// readList builds the current list of nodes from the buckets in the store. If there are no buckets,
-// the list has all members, and the revision 0.
+// readList builds the list of nodes for clients from the servers of all buckets in the store. If
+// there are no buckets, it lists all cluster members instead, under revision 0.
 func (p *Publisher) readList(ctx context.Context) (config, error) {
 	done, err := p.Locks.Take(ctx, NodeList, "") // or an older reading could get a newer revision
 	if err != nil {
@@ -124,9 +124,9 @@ func (l *listing) update(docs []store.BucketDoc, members []Node, tls bool) (next
 	return next, err
 }
 
-// isOpen reports whether a server lets clients select a bucket. If that is unknown, it returns
-// whether the server is in the current list of nodes, so that the list doesn't change for lack of
-// information.
+// isOpen reports whether a server lets clients select a bucket, which decides whether the server
+// belongs in the list of nodes. If that is unknown, isOpen reports whether the server is listed
+// already, so that missing information doesn't change the list.
 func (l *listing) isOpen(at target) bool {
 	if admits, known := l.admits[at]; known {
 		return admits

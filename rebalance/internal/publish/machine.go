@@ -42,9 +42,9 @@ type publication struct {
 	// newest is the result of the last successful read from the store.
 	newest     config
 	deliveries map[string]*delivery
-	// These are the callers that are waiting for the map to be read from the store. Those in
-	// thisRead are served by the read in progress. Those in nextRead arrived after it had begun, so
-	// it may miss their change, and they need another read.
+	// These are the callers that have changed the map, and wait for it to be read from the store
+	// and published. The read in progress serves those in thisRead. Those in nextRead arrived after
+	// that read had begun, so they need another one.
 	nextRead, thisRead []*pendingAnswer
 	waiters            []*waiter
 }
@@ -57,16 +57,15 @@ type delivery struct {
 	latest  config
 	sent    int64
 	sending bool
-	// mayArriveLate means that a cancelled request may still be on its way to the node, where it
-	// would overwrite a newer configuration. The request may even be from an earlier publisher.
+	// mayArriveLate means that a cancelled request, possibly from before the publisher started, may
+	// still reach the node and overwrite a newer configuration.
 	//
-	// The flag repeat makes the machine send the latest configuration again, although the node has
-	// received it before. It is set if a late request may have overwritten that configuration, or
-	// if the node has lost it.
+	// If repeat is true, the latest configuration must be sent once more, because the node has lost
+	// it or a late request may have overwritten it.
 	mayArriveLate, repeat bool
-	// These are the IDs of the pending timers, or 0. retryTimer ends the pause after a failed
-	// attempt. repeatTimer resends the configuration in case a cancelled request has overwritten
-	// it. A timer with any other ID is stale.
+	// These are the IDs of the pending timers, or 0. A timer with any other ID is stale. retryTimer
+	// ends the pause after a failed attempt. repeatTimer resends the configuration, in case an
+	// older one has reached the node late and replaced it.
 	retryTimer, repeatTimer int
 	// leaving means that the node is no longer a server of the bucket. The delivery ends once the
 	// node has received the configuration in the field latest.
@@ -106,7 +105,8 @@ const publishTimeout = 2*AttemptLimit + 2*time.Second
 type effect interface{ isEffect() }
 
 type (
-	// readMap reads the configuration. The result is reported to machine.mapRead.
+	// readMap asks for a bucket's map, or the list of nodes, to be read from the store. The result
+	// is reported to machine.mapRead.
 	readMap struct{ Bucket string }
 	// arm starts a timer that sends the message Due to the process. That message is a rereadDue,
 	// batchDue, deferredDue or deliveryDue.
@@ -121,7 +121,7 @@ type (
 	}
 	// dropDelivery cancels the last attempt to send something to a node.
 	dropDelivery struct{ To target }
-	// answer answers a caller of machine.awaitPublished, once.
+	// answer carries the reply to a caller of machine.awaitPublished. Each caller gets exactly one.
 	answer struct {
 		ID  int
 		Err error
@@ -158,7 +158,7 @@ func (m *machine) takeEffects() []effect {
 	return effects
 }
 
-// handleMapChange records that a bucket's map has changed.
+// handleMapChange arranges for a bucket's changed map to be read from the store and published.
 func (m *machine) handleMapChange(bucket string) []effect {
 	m.read(bucket)
 	return m.takeEffects()
@@ -167,8 +167,8 @@ func (m *machine) handleMapChange(bucket string) []effect {
 // handleAdmissionChanged updates the list of nodes when a node starts or stops letting clients use
 // a bucket.
 //
-// It does nothing until the first explicit request to publish the list. Before then, the store may
-// still be an outdated copy, and a list built from it could name the wrong nodes.
+// It never publishes the first list, because the store may be an old copy that names the wrong
+// nodes. The announcer requests that list once it has checked the store against the nodes.
 func (m *machine) handleAdmissionChanged() []effect {
 	if pub := m.publication(NodeList); pub.reading || pub.newest.revision > 0 {
 		m.read(NodeList)
@@ -189,9 +189,9 @@ func (m *machine) handleReplicaAdded(bucket string) []effect {
 	return m.takeEffects()
 }
 
-// handleDeferredDue publishes a map whose only change is new replicas, at the end of the delay that
-// [machine.handleReplicaAdded] has started. It does nothing if those replicas have already been
-// published along with another change.
+// handleDeferredDue publishes the new replicas that [machine.handleReplicaAdded] has held back in
+// order to batch them. It does nothing if they have been published with another change in the
+// meantime.
 func (m *machine) handleDeferredDue(bucket string) []effect {
 	if m.publication(bucket).deferred {
 		m.read(bucket)
@@ -317,7 +317,7 @@ func (m *machine) handleReadFailed(bucket string, pub *publication, err error) {
 	}
 }
 
-// handleBucketDeleted cancels all deliveries of a bucket that has been deleted.
+// handleBucketDeleted stops sending the map of a deleted bucket to the nodes.
 func (m *machine) handleBucketDeleted(bucket string, pub *publication) {
 	if len(pub.deliveries) == 0 {
 		return

@@ -61,7 +61,8 @@ type Guard interface {
 	Node(node string) error
 	// Engine returns an error if a node with this identity must not be used.
 	Engine(node string, identity Identity) error
-	// Bucket returns an error if a bucket must not be used.
+	// Bucket returns an error if a bucket's map must not be published, for one of the reasons given
+	// for [Guard].
 	Bucket(ctx context.Context, bucket string) error
 	// Map returns an error if a node must not get the map of a bucket.
 	Map(ctx context.Context, bucket, node string) error
@@ -116,8 +117,8 @@ func (p *Publisher) ReplicaAdded(bucket string) {
 	p.System.Whereis(processName).Cast(replicaAdded{bucket})
 }
 
-// Returned reports that a node can be reached again. It may have lost its configurations, or have a
-// new version.
+// Returned resends a bucket's map to a node that has become reachable again. The node may have
+// restarted in the meantime, and lost the map.
 func (p *Publisher) Returned(bucket, node string) {
 	back := returned{bucket, node}
 	p.System.Whereis(processName).Cast(back)
@@ -144,9 +145,8 @@ func (p *Publisher) Config(ctx context.Context, bucket string) ([]byte, error) {
 	return ready.config, err
 }
 
-// deliver sends a node either a bucket's map or the list of nodes. The engine's [Identity] is
-// stored in that list, so deliver copies it from the old list to the new one. It sends nothing to a
-// node that belongs to another cluster, and never replaces a newer configuration.
+// deliver sends a node either a bucket's map or the list of nodes. It sends nothing to a node that
+// belongs to another cluster, and never replaces a newer configuration.
 func (p *Publisher) deliver(ctx context.Context, to target, guest bool, ready config) error {
 	generation := int64(p.Generation())
 	if to.bucket != NodeList {
@@ -161,6 +161,8 @@ func (p *Publisher) deliver(ctx context.Context, to target, guest bool, ready co
 		}
 		return err
 	}
+	// The engine keeps its [Identity] in its list of nodes. Read that list first, so that the new
+	// one can carry the identity over.
 	has, err := ReadList(ctx, p.Send, to.node)
 	if err != nil {
 		return err

@@ -18,9 +18,8 @@ type StandaloneNode struct {
 	// Port is for data, Management for HTTP. TLS means that both use TLS.
 	Port, Management int
 	TLS              bool
-	// Revision is the revision to put in the node's configurations. It must increase with every
-	// start of the node. However high it gets, clients still prefer a manager's configuration,
-	// because the node's own ones have epoch 0.
+	// Features are the engine's protocol features. They determine which capabilities the node's
+	// maps advertise to clients.
 	Features []mcbp.Feature
 	// Revision is the revision of the node's configurations. It must be higher each time the node
 	// starts. The configurations have the epoch 0, so whatever the revision, clients treat any
@@ -60,7 +59,8 @@ func (n StandaloneNode) Bucket(name, uuid string, vbuckets int) ([]byte, error) 
 }
 
 // List returns the configuration for clients that have not selected a bucket. It also includes the
-// names of the buckets, for managers.
+// names of the buckets, so that a manager that later adds the node to a cluster can see which
+// buckets the node already has.
 func (n StandaloneNode) List(buckets []string) ([]byte, error) {
 	return json.Marshal(nodeListJSON{Revision: n.Revision, NodesExt: n.services(), Standalone: buckets})
 }

@@ -15,8 +15,8 @@ import (
 // which error to report. ([crashVerdict] does the same when a replication crashes.) It doesn't
 // abort a rebalance that is already stopping, because stopping has its own timeout.
 type abortMachine struct {
-	// skips means that if a bucket has to be left alone to protect its data, the rebalance goes on
-	// with the next bucket instead of ending. [isRefusal] recognises such errors.
+	// skips is true if the rebalance goes on with the next bucket, instead of ending, when a bucket
+	// has to be left alone to protect its data: see [isRefusal].
 	skips bool
 	// bucket is the bucket that is being prepared, moved or finished. moving means that its
 	// vbuckets are being moved.
@@ -115,9 +115,9 @@ func isRefusal(err error) bool {
 	return errors.Is(err, cluster.ErrCopiesInDoubt)
 }
 
-// handleNodeRestarted decides what to do when a node has restarted. Moves in progress are aborted,
-// because the node must not serve clients until the janitor has compared its copies with their
-// replicas. If the moves haven't begun, it is enough to prepare the bucket again.
+// handleNodeRestarted decides what to do when a node has restarted. The janitor must check such a
+// node's copies before they are used, so any moves in progress are aborted. If the moves haven't
+// begun, the restart is only noted: see [abortMachine.beginPreparation].
 func (m *abortMachine) handleNodeRestarted(node string) verdict {
 	switch cause := (&cluster.NodeRestartedError{Node: node}); {
 	case m.blaming:
@@ -130,9 +130,8 @@ func (m *abortMachine) handleNodeRestarted(node string) verdict {
 }
 
 // handleNodeFailed decides what to do when the health of a node that the rebalance needs has
-// changed. If the node may just be restarting, the rebalance waits for it, unless overdue says that
-// this wait is already over. Otherwise an unhealthy node aborts the rebalance, with the given
-// error.
+// changed. An unhealthy node aborts the rebalance with the given error. A node that may just be
+// restarting first gets some time to return; the last argument is true once that time is up.
 func (m *abortMachine) handleNodeFailed(current nodes.Verdict, why error, overdue bool) verdict {
 	switch {
 	case current == nodes.Fine, m.stopping, m.blaming:
@@ -160,10 +159,9 @@ func (m *abortMachine) outcome(err error) (cluster.Outcome, error) {
 }
 
 // crashVerdict decides whether a crashed replication aborts the moves of a bucket. It does if the
-// replication belongs to that bucket, and its consumer is one of the bucket's servers.
-//
-// A crash on a former server is harmless, and old news: it is reported when a failed-over node
-// comes back and its agent can be reached again.
+// replication belongs to that bucket, and its consumer is one of the bucket's servers. Crashes on
+// other nodes are harmless: a failed-over node, for example, reports its old crashes when it
+// becomes reachable again.
 //
 // crashVerdict is only called during the moves. At other times, a crashed replication is simply
 // restarted.

@@ -30,12 +30,12 @@ type bucketWork struct {
 	order Order
 	// name is the bucket's name. The field run is the ID of the rebalance.
 	name, run string
-	// stage is the number of the current stage of a [KeepCopy], starting at 0. Such a rebalance
-	// goes through the same bucket once for each stage. For other kinds, it is just the bucket's
-	// position in the report, and doesn't matter.
+	// stage is only meaningful for a [KeepCopy], which makes several passes over one bucket. It is
+	// the number of the current pass, starting at 0.
 	stage int
-	// repairAll makes the janitor check all buckets first, because a restarted node admits no
-	// clients until the janitor has checked it.
+	// repairAll is set if a node has restarted during the rebalance. Such a node admits no clients
+	// until the janitor has checked it, so the janitor must check all buckets before this bucket's
+	// moves begin.
 	repairAll bool
 
 	// kept are the nodes that should hold the bucket. They are chosen when the work begins, so
@@ -189,17 +189,15 @@ func (w *bucketWork) join(ctx context.Context) error {
 	return w.Janitor.Join(ctx, w.name, joining, w.order.readmits())
 }
 
-// joining returns the nodes that must be servers of the bucket before the janitor repairs it.
-// Usually these are the nodes that should hold the bucket after the rebalance.
-//
-// If an operator rebalances a bucket in which some vbuckets are lost, all other active members join
-// too, and leave again after the moves. A node that was added back may still have a copy of a lost
-// vbucket, which the repair can then find. Otherwise the rebalance would recreate the vbucket
-// empty.
+// joining returns the nodes that must be in the bucket's server list before the janitor repairs the
+// bucket. Usually these are the nodes that should hold the bucket after the rebalance.
 func (w *bucketWork) joining(ctx context.Context) ([]string, error) {
 	names := settings.NamesOf(w.kept)
 	doc, err := w.Buckets.Get(ctx, w.name)
 	isLost := func(chain vbmap.Chain) bool { return chain.Active() == vbmap.Undefined }
+	// Some vbuckets may be lost, and a node that was added back may still have a copy of one. So
+	// let all other nodes that may hold data join until the moves are done. The repair can then
+	// find such a copy, and the vbucket isn't recreated empty.
 	if w.order.Kind == Rebalance && slices.ContainsFunc(doc.Map, isLost) {
 		names = lists.Union(names, lists.Exclude(settings.NamesOf(w.Members.Active()), doc.Servers...))
 	}
@@ -209,11 +207,8 @@ func (w *bucketWork) joining(ctx context.Context) ([]string, error) {
 // narrowReservation lets the janitor delete the old vbucket copies that the rebalance won't reuse.
 //
 // A node that joins the bucket may bring old copies with it. The janitor keeps, or "reserves", all
-// of them, in case a move can resume from one. If there are any, narrowReservation computes the
-// target map ahead of the repair, and tells the janitor to keep only the copies that appear in it.
-//
-// The target map isn't stored yet, because the repair would then mistake diverged copies in it for
-// the leftovers of interrupted moves.
+// of them, in case a move can resume from one. narrowReservation computes the target map early, and
+// reserves just the copies that this map needs.
 func (w *bucketWork) narrowReservation(ctx context.Context) error {
 	if len(w.Janitor.Reserved(w.name)) == 0 {
 		return nil
@@ -226,6 +221,8 @@ func (w *bucketWork) narrowReservation(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	// Don't write the target map to the store yet. If a stored target map calls for a diverged
+	// copy, the janitor mistakes that copy for the leftover of an interrupted move.
 	w.early.from, w.early.target = doc.Map, target
 	w.Janitor.Reserve(w.name, nil, target)
 	return nil
@@ -242,9 +239,9 @@ func (w *bucketWork) repair(ctx context.Context) (report cluster.JanitorReport, 
 	}
 	request := janitor.Request{Reason: "rebalance", Buckets: []string{w.name}, Discard: discard, MustSave: w.order.Kind == Return}
 	if w.order.Kind == Reconciliation && len(discard) == 0 {
-		// No operator has allowed any copies to be discarded, so use the nodes that the
-		// reconciliation has picked by itself. Because nobody has agreed to lose data, MustSave
-		// forbids deleting a copy unless its diverged changes have been saved.
+		// No operator has named any nodes whose diverged copies may be deleted, so fall back on the
+		// nodes that this [Reconciliation] names. Nobody has agreed to lose data, so the diverged
+		// changes must be saved before a copy is deleted.
 		request.Discard, request.MustSave = w.order.Discard, true
 	}
 	report, err = w.Janitor.Run(ctx, request)
@@ -482,30 +479,18 @@ func (w *bucketWork) checkRepaired(ctx context.Context, report cluster.JanitorRe
 	return w.checkLost(ctx, lost)
 }
 
-// checkLost decides whether the rebalance may go on although some vbuckets have no copy left. It is
-// given the error that lists those vbuckets, and returns it if the rebalance has to stop.
-//
-// Balancing the bucket would recreate the lost vbuckets empty. So the answer depends on the kind of
-// rebalance:
-//
-//   - A rebuild goes on, because it doesn't touch them.
-//   - A [Return], which follows an automatic add-back, always stops.
-//   - A [Reconciliation] stops, unless the data is expendable.
-//   - All other kinds stop if a failed-over node may still have the data, unless the data is
-//     expendable.
-//
-// The data is expendable in two cases. In both, the failover has already accepted its loss.
-//
-//   - The bucket is a cache, so its data isn't worth waiting for.
-//   - The bucket is ephemeral, and all failed-over nodes are down, so they will come back without
-//     the data. (If one of them was only unreachable, its copies are kept as diverged copies.)
+// checkLost decides whether the rebalance may go on although some vbuckets have no copy left.
+// Balancing the bucket would recreate those vbuckets empty. checkLost is given the error that lists
+// them, and returns that error if the rebalance has to stop.
 func (w *bucketWork) checkLost(ctx context.Context, lost *cluster.LostVBuckets) error {
 	switch kind := w.order.Kind; {
 	case len(lost.VBs) == 0, kind.Rebuilds():
+		// A rebuild doesn't touch lost vbuckets.
 		return nil
 	case kind == Return:
 		return lost
 	case kind != Reconciliation && len(lost.FailedOver) == 0:
+		// No failed-over node can bring the data back.
 		return nil
 	}
 	config, err := w.Planner.Creator.Config(ctx, w.name)
@@ -513,6 +498,10 @@ func (w *bucketWork) checkLost(ctx context.Context, lost *cluster.LostVBuckets) 
 		return err
 	}
 	mayRun := func(node string) bool { return !w.Health.Node(node).Gone() }
+	// The failover has already accepted the loss, and in two cases there is no point in waiting for
+	// the data. A bucket that deletes documents to free memory is just a cache. And an ephemeral
+	// bucket's data is gone if all failed-over nodes are down. (A node that turns out to have been
+	// merely unreachable keeps its copies, as diverged ones.)
 	if config.Eviction == cluster.AutoDelete || (config.Kind == cluster.Ephemeral && !slices.ContainsFunc(lost.FailedOver, mayRun)) {
 		return nil
 	}

@@ -9,14 +9,11 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// checkExpiry guards against new vbucket copies that expire documents too early. That happens if
-// the default collection has a higher maximum TTL than the bucket, because a new copy applies the
-// bucket's limit at first.
+// checkExpiry guards against new vbucket copies that expire documents too early. A new copy starts
+// out with the bucket's maximum TTL, even if the default collection has a higher one.
 //
-// For such a bucket, checkExpiry fails if the order has RefusesExpiry set. Otherwise it logs a
-// warning, and if the rebalance is automatic, restricts it to moving replicas. Even promoting an
-// existing replica is ruled out: it may have been built with shortened expiry times, or may be
-// rolled back to zero and built again.
+// For a bucket with such limits, checkExpiry fails if [Order].RefusesExpiry is set, and otherwise
+// logs a warning.
 func (w *bucketWork) checkExpiry(ctx context.Context) error {
 	doc, err := w.Buckets.Get(ctx, w.name)
 	if err != nil {
@@ -30,6 +27,9 @@ func (w *bucketWork) checkExpiry(ctx context.Context) error {
 	}
 	w.Log.With("part", "rebalancer", "bucket", w.name).Warn("bucket_limited", "limit", maxttl.ShortenedCopiesWarning(w.name))
 	if w.order.Kind.Automatic() {
+		// Only actives expire documents, so leave them where they are. Even an existing replica is
+		// unsafe to promote: it may have been built with shortened expiry times, or may be rolled
+		// back to zero and built again.
 		w.keepActives()
 	}
 	return nil
@@ -40,7 +40,8 @@ func (w *bucketWork) keepActives() {
 	w.order.Leaving = nil // nodes can't leave with their actives
 }
 
-// ExpiryRefusal is the error for a bucket whose new copies would let documents expire early.
+// ExpiryRefusal returns the error for a bucket that isn't rebalanced because its new vbucket copies
+// would expire documents too early: see [maxttl.Limits.ShortenNewCopies].
 func ExpiryRefusal(bucket string) error {
 	return fmt.Errorf("%w (--allow-expiry): %s", cluster.ErrExpiryNotConfirmed, maxttl.ShortenedCopiesWarning(bucket))
 }

@@ -17,13 +17,10 @@ import (
 // to every kind of rebalance except [KeepCopy], in which an operator has chosen the copy to keep.
 
 // restrict removes the unsafe moves from a target map. A move can be unsafe if the vbucket's copies
-// are known to differ or to be unreadable. What happens then depends on the kind of rebalance:
+// are known to differ or to be unreadable.
 //
-//   - An automatic rebalance or a rebuild skips the unsafe moves.
-//   - A [KeepCopy] makes them anyway, because its job is to repair such vbuckets. It also adds the
-//     replicas that they have had to go without.
-//   - Any other rebalance fails, usually at once. But if it doesn't execute a plan, and its safe
-//     moves would restore missing replicas, it makes those moves first.
+// An automatic rebalance or a rebuild just skips such moves. A [KeepCopy] makes them anyway,
+// because its job is to repair these vbuckets. Any other rebalance fails.
 func (w *bucketWork) restrict(ctx context.Context, doc store.BucketDoc, target vbmap.Map) (vbmap.Map, error) {
 	if w.order.Kind == KeepCopy {
 		return w.fillChosen(ctx, doc, target)
@@ -38,6 +35,8 @@ func (w *bucketWork) restrict(ctx context.Context, doc store.BucketDoc, target v
 		leaving := lists.Union(w.order.Graceful, w.order.Remove, lists.Exclude(doc.Servers, kept...))
 		w.refusal = w.Planner.CheckFindings(ctx, doc, target, leaving)
 		addsReplica := func(c vbmap.Change) bool { return len(c.New.Members()) > len(c.Old.Members()) }
+		// If the safe moves would restore missing replicas, make them first, and fail afterwards. A
+		// rebalance that was given a precomputed plan always fails at once.
 		if w.refusal != nil && (w.order.Plan != nil || !slices.ContainsFunc(vbmap.Diff(doc.Map, allowed), addsReplica)) {
 			return nil, w.refusal
 		}

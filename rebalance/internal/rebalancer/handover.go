@@ -14,21 +14,19 @@ import (
 
 // A handover moves the actives off a node that is about to stop, by swapping each with one of its
 // replicas. Normally a swap waits until all earlier writes are on disk. To save time, the swaps of
-// a handover only wait for the writes from before the handover began. That way the buckets, which
-// are moved one after another, don't each wait for the disks.
+// a handover only wait for the writes from before the handover began.
 //
-// This shortcut has a risk. For the later buckets, those writes were persisted long ago, so the
-// swaps don't wait at all, and wouldn't notice a disk that has hung since. A bucket may therefore
-// only take the shortcut while the nodes that receive its actives keep persisting writes. This file
-// polls those nodes to check that.
+// Once those writes are on disk, swaps no longer wait at all, so they wouldn't notice a disk that
+// hangs. This file therefore polls the nodes that receive the actives, and allows the shorter wait
+// only while they keep persisting writes.
 
 // flushInterval is how often a handover checks the nodes' disks. A disk counts as working if it has
 // persisted something within this time.
 const flushInterval = time.Second
 
-// flushes is the result of one check of the disks during a handover. The check covers the nodes
-// that receive the bucket's actives. It records the state of their vbucket copies, and in the field
-// flushing, which of them have persisted something since the previous check.
+// flushes is the result of polling the nodes that receive a bucket's actives in a [Handover], to
+// check that their disks work. Its field flushing lists the nodes that have persisted something
+// since the previous poll.
 type flushes struct {
 	work     *bucketWork
 	copies   nodeCopies
@@ -42,11 +40,11 @@ type flushesDue struct{ last flushes }
 // nodeCopies maps each node to the state of its vbucket copies of one bucket.
 type nodeCopies = map[string]workercmd.Copies
 
-// readEarlier records, for each bucket, the seqnos that all copies have at the start of a handover.
-// For other kinds of rebalance it returns nil. The handover's swaps of actives and replicas only
-// wait until these seqnos are on disk, rather than all later writes too.
+// readEarlier returns, for each bucket, the seqnos of all copies at the start of a [Handover]. They
+// let the moves wait less for the disks: see [move.Mover.ShareWait]. For other kinds of rebalance,
+// readEarlier returns nil.
 //
-// Errors are ignored. If a node's seqnos are missing, its swaps are still safe, but wait longer.
+// Errors are ignored. If a node's seqnos are missing, its moves are still safe, but wait longer.
 func (p *Parts) readEarlier(ctx context.Context, order Order, buckets []string) map[string]nodeCopies {
 	if order.Kind != Handover {
 		return nil
@@ -61,9 +59,9 @@ func (p *Parts) readEarlier(ctx context.Context, order Order, buckets []string) 
 	return earlier
 }
 
-// readTargets queries the destination nodes of the bucket's moves for the state of their copies. A
-// node that doesn't answer within [flushInterval] is left out of the result, so its disk won't
-// count as working.
+// readTargets queries the destination nodes of the bucket's moves for the state of their copies,
+// which shows whether their disks are persisting writes. A node that doesn't answer within
+// [flushInterval] is left out of the result.
 func (w *bucketWork) readTargets(ctx context.Context) nodeCopies {
 	ctx, cancel := context.WithTimeout(ctx, flushInterval)
 	defer cancel()
@@ -88,9 +86,8 @@ func (w *bucketWork) awaitFlushes(ctx context.Context) flushes {
 	return f
 }
 
-// handleFlushes handles the result of a handover's check of the disks. It tells the mover which
-// nodes are persisting writes, so that their swaps can use the shorter wait, and schedules the next
-// check.
+// handleFlushes tells the mover which nodes were found to be persisting writes (see
+// [move.Mover.ShareWait]), and schedules the next check of their disks.
 func (r *rebalancer) handleFlushes(c *actors.Context, f flushes) {
 	if f.work == r.current && !r.mover.Over {
 		r.mover.machine.ShareWait(r.earlier[f.work.name], f.flushing)

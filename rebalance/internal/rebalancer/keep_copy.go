@@ -14,33 +14,34 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// This file implements [KeepCopy], for which an operator has chosen the correct copy of a vbucket.
-// The rebalance makes that copy the active, and rebuilds all other copies from it. It only uses
-// ordinary moves, so the janitor can clean up wherever it is interrupted.
+// This file implements [KeepCopy], which repairs a vbucket whose copies differ or are damaged. An
+// operator chooses the correct copy. The rebalance makes that copy the active, and rebuilds all
+// other copies from it. It only uses ordinary moves, so the janitor can clean up wherever it is
+// interrupted.
 //
-// The work is done in stages, each of which is one pass over the bucket. For example, to keep n1's
-// copy in the chain [n0 n1 n2], the stages produce these chains in turn:
+// The work is done in stages, each of which is one pass over the bucket. For example, these stages
+// keep n1's copy in the chain [n0 n1 n2]:
 //
-//	[n1 n0 n2]  [n1 n2 -]  [n1 n0 n2]  [n1 n0 -]  [n1 n0 n2]
+//	[n1 n0 n2]  make the chosen copy the active (the switchover)
+//	[n1 n2 -]   delete the replica on n0
+//	[n1 n0 n2]  rebuild it
+//	[n1 n0 -]   delete the replica on n2
+//	[n1 n0 n2]  rebuild it
 //
-// The first stage, the switchover, makes the chosen copy the active. That is urgent, because the
-// old active may have wrong expiry times. It would then expire documents too early, and replicate
-// the deletions to all copies.
-//
-// The following stages delete and rebuild the replicas one at a time, so that a chain of three
-// always has a majority.
-//
-// If a chain had an empty slot to begin with, a final stage fills it. The slot may be empty because
-// no replica could be built while the copies differed.
+// The switchover is urgent. If the old active's documents have wrong expiry times, it may expire
+// them too early, and replicate the deletions to all copies. The replicas are replaced one at a
+// time, so that a chain of three always has a majority. If a chain had an empty slot to begin with,
+// a final stage fills it.
 //
 // After a retry or a change of manager, the rebalance starts again at the first stage. That stage
-// then also rebuilds any replica that the interrupted run had deleted.
+// also rebuilds any replica that the interrupted run had deleted.
 
 // Chosen has the chains that a [KeepCopy] ends with, by vbucket. Their actives are the copies to
 // keep.
 type Chosen map[uint16]vbmap.Chain
 
-// Choose returns the chains in which node has swapped places with the actives of vbs.
+// Choose computes new chains for the given vbuckets. In each chain, the given node becomes the
+// active by swapping places with the current one.
 func Choose(doc store.BucketDoc, node string, vbs []uint16) (Chosen, error) {
 	if node == "" || len(vbs) == 0 {
 		return nil, fmt.Errorf("%w: a node and at least one vbucket are required", cluster.ErrInvalidSetting)
@@ -61,11 +62,8 @@ func Choose(doc store.BucketDoc, node string, vbs []uint16) (Chosen, error) {
 	return chosen, nil
 }
 
-// CheckConsent returns an error if keeping the chosen copies would lose documents, unless the
+// CheckConsent returns an error if a [KeepCopy] of the copies in c would lose documents, unless the
 // operator has allowed that.
-//
-// Choosing a vbucket's only copy needs the same permission. There are no other copies to replace,
-// so the only point of such a choice is to accept that documents are lost.
 func (c Chosen) CheckConsent(doc store.BucketDoc, found findings.Bucket, allowsLoss bool) error {
 	if allowsLoss {
 		return nil
@@ -79,6 +77,8 @@ func (c Chosen) CheckConsent(doc store.BucketDoc, found findings.Bucket, allowsL
 			}
 			return fmt.Errorf("in vb %d, %w: %s; %s", vb, cluster.ErrCopiesInDoubt, cost, next)
 		}
+		// There are no other copies to replace, so the only point of choosing this one would be to
+		// accept a loss, which the operator hasn't allowed.
 		if len(c[vb].Replicas()) == 0 {
 			return fmt.Errorf("%w: %s has the only copy of vb %d", cluster.ErrInvalidSetting, node, vb)
 		}
@@ -103,19 +103,17 @@ func (c Chosen) fillStage() int {
 	return 1 + 2*replicas
 }
 
-// target returns the map that the bucket should have after the given stage of a [KeepCopy]. It
-// fails if the chosen copy can no longer be relied on, which has two causes:
-//
-//   - Another operation has changed the vbucket's chain, so the replicas might be rebuilt from a
-//     different copy.
-//   - The rebalance was interrupted while the chosen copy was still a replica. That replica may
-//     have been rebuilt from a bad copy in the meantime.
+// target returns the map that the bucket should have after the given stage (pass over the bucket)
+// of a [KeepCopy]. It fails if a copy that the operator chose to keep may no longer be the one that
+// the replicas would be rebuilt from, or may have changed.
 func (c Chosen) target(doc store.BucketDoc, stage int, wasInterrupted bool) (vbmap.Map, error) {
 	target := doc.Map.Clone()
 	for _, vb := range slices.Sorted(maps.Keys(c)) {
 		if int(vb) >= len(doc.Map) || !c.canBegin(doc, vb, stage) {
 			return nil, fmt.Errorf("keeping the copy of vb %d on %s: %w", vb, c[vb].Active(), cluster.ErrMapChanged)
 		}
+		// The chosen copy is still a replica, so during the interruption it may have been rebuilt
+		// from the active, which is a bad copy.
 		if wasInterrupted && doc.Map[vb].Active() != c[vb].Active() {
 			return nil, fmt.Errorf("the copy of vb %d on %s may have been rebuilt since it was chosen, so verify it again: %w",
 				vb, c[vb].Active(), cluster.ErrMapChanged)
@@ -133,7 +131,8 @@ func (c Chosen) canBegin(doc store.BucketDoc, vb uint16, stage int) bool {
 	return now.Contains(last.Active()) && len(lists.Exclude(now, last...)) == 0 && len(lists.Exclude(last, doc.Servers...)) == 0
 }
 
-// after returns a vbucket's chain at the end of a stage.
+// after returns a vbucket's chain at the end of the given stage of a [KeepCopy]. Odd stages remove
+// one replica from the chain, and even stages restore the full chain.
 func (c Chosen) after(vb uint16, stage int) vbmap.Chain {
 	chain := slices.Clone(c[vb])
 	if replicas := chain.Replicas(); stage%2 == 1 && stage/2 < len(replicas) {
@@ -143,10 +142,10 @@ func (c Chosen) after(vb uint16, stage int) vbmap.Chain {
 }
 
 // fillChosen computes the target map for the final stage of a [KeepCopy], which fills the empty
-// replica slots of the chosen vbuckets. In all other stages it returns the given map unchanged.
+// replica slots of the repaired vbuckets. In all other stages it returns the given map unchanged.
 //
-// It doesn't pick a node that has a leftover copy of the vbucket. The janitor hasn't deleted that
-// copy, so it may contain data that is still needed.
+// It avoids nodes that have a leftover copy of the vbucket, because such a copy may contain data
+// that is still needed.
 func (w *bucketWork) fillChosen(ctx context.Context, doc store.BucketDoc, target vbmap.Map) (vbmap.Map, error) {
 	if w.stage != w.order.Chosen.fillStage() {
 		return target, nil
@@ -170,15 +169,11 @@ func (w *bucketWork) fillChosen(ctx context.Context, doc store.BucketDoc, target
 	return target, nil
 }
 
-// prepareChoice checks the copies that an operator has chosen for a [KeepCopy], and marks them as
-// correct in the bucket's records of damaged or differing copies.
+// prepareChoice checks the copies that an operator has chosen for a [KeepCopy]. Once a chosen copy
+// is the active, prepareChoice records in the store that it is the correct copy.
 //
-// It is called before each stage of the rebalance, but only acts before the first two:
-//
-//   - Before the first stage, it reads the chosen copies in full, to find unreadable documents
-//     before anything changes. It marks the chosen copies that are active already.
-//   - The first stage makes the other chosen copies active. They are marked before the second
-//     stage, because only active copies are marked.
+// It is called before each pass over the bucket, but only acts before the first two, because the
+// first pass makes all chosen copies active.
 func (w *bucketWork) prepareChoice(ctx context.Context) error {
 	if w.order.Kind != KeepCopy || w.stage > 1 || w.stage == w.order.Chosen.fillStage() {
 		return nil
@@ -192,6 +187,7 @@ func (w *bucketWork) prepareChoice(ctx context.Context) error {
 	}
 	vbs := slices.Sorted(maps.Keys(w.order.Chosen))
 	node := w.order.Chosen[vbs[0]].Active()
+	// Read the chosen copies in full, to find unreadable documents before anything changes.
 	if w.stage == 0 {
 		for _, vb := range vbs {
 			if err := w.ReadCopy(ctx, w.name, node, vb); err != nil {
@@ -218,9 +214,9 @@ func (w *bucketWork) prepareChoice(ctx context.Context) error {
 	})
 }
 
-// CanSave reports whether a [KeepCopy] can still save a node's vbucket copies to files before it
-// discards them. It is asked about nodes that have dropped out of the vbuckets' chains. The node
-// must still be a cluster member, and must not be known to be dead.
+// CanSave reports whether the vbucket copies on a node can still be saved to files: the node must
+// be a cluster member, and not known to be dead. A [KeepCopy] needs to know this before it gives up
+// the copies on nodes that are no longer in a vbucket's chain.
 func (p *Parts) CanSave(node string) bool {
 	_, isMember := p.Members.Get(node)
 	return isMember && !p.Health.Node(node).Gone()
@@ -271,12 +267,11 @@ func (w *bucketWork) acceptLosses(ctx context.Context, doc store.BucketDoc, foun
 	return w.Janitor.Prune(ctx, doc, node, unreadable)
 }
 
-// prepareReplacement runs before each stage of a [KeepCopy] that deletes or rebuilds replicas. It
-// saves the replicas that are about to be deleted.
+// prepareReplacement runs before a [KeepCopy] deletes or rebuilds replicas. It backs up to files
+// the documents of the replicas that are about to be deleted.
 //
-// It also checks that the replicas to be rebuilt are really gone. If the previous stage has failed
-// to delete one, prepareReplacement fails, because the move would resume from the old copy instead
-// of starting from scratch.
+// It fails if a replica that is about to be rebuilt still exists, because the rebuild would resume
+// from the old data instead of starting from scratch.
 func (w *bucketWork) prepareReplacement(ctx context.Context, doc store.BucketDoc) error {
 	if w.order.Kind != KeepCopy || w.stage == 0 {
 		return nil

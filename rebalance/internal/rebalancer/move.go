@@ -216,10 +216,9 @@ func (m *runningMove) apply(c *actors.Context, effect move.Effect) (finished boo
 	switch e := effect.(type) {
 	case move.Began:
 		m.announceStep(c, e.Step)
-		// The old active's purge seqno must be in the store before the new chain is written to the
-		// map. Clients are blocked until then, so get a head start by storing it during the
-		// takeover. The value is already valid: the new copies are complete, and a takeover never
-		// rolls one back.
+		// The commit of the new chain has to wait for [moveEnv.recordSources], and clients are
+		// blocked until that commit. So get a head start, and call it during the takeover. That
+		// isn't too early: the new copies are complete, and a takeover never rolls one back.
 		if e.Step == cluster.StepTakeover {
 			m.recorded = m.recordSources(c, m.plan)
 		}
@@ -307,9 +306,8 @@ func (env moveEnv) recordSources(c *actors.Context, plans ...move.Plan) <-chan e
 
 // commit writes the moves' new chains to the map in the store, and has that map published.
 //
-// The purge seqnos of the old actives must be stored first, by [moveEnv.recordSources]. A caller
-// that has already started that passes the resulting channel, and commit waits on it. If the
-// channel is nil, commit calls recordSources itself.
+// It first waits for [moveEnv.recordSources] to finish. The last argument is the channel from an
+// earlier call of recordSources, or nil if commit should make that call itself.
 func (env moveEnv) commit(c *actors.Context, e move.Commit, recorded <-chan error) {
 	if recorded == nil {
 		recorded = env.recordSources(c, e.Plans...)
@@ -363,7 +361,7 @@ func (m *runningMove) finish(c *actors.Context, e move.Finished) {
 
 // Progress messages from moves.
 type (
-	// moveStepped is sent by a move at each step. moveWaits is sent regularly while the move waits.
+	// moveStepped is sent by a move each time it begins a step.
 	moveStepped struct {
 		vb      uint16
 		step    cluster.Step
@@ -375,6 +373,7 @@ type (
 		vb uint16
 		move.Copied
 	}
+	// moveWaits is sent regularly, and says what the move's current step is waiting for.
 	moveWaits struct {
 		vb      uint16
 		waiting string

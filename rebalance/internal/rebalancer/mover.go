@@ -27,8 +27,8 @@ type Mover struct {
 	// recheck returns an error if a move has become unsafe since it was planned. It is called when
 	// the move starts, and again just before the move switches to its new chain.
 	recheck func(move.Plan) error
-	// Over means that the moves have ended. Err is why, or nil if every move is done or aborted.
-	// Leftovers are the copies that could not be deleted.
+	// Over means that the moves have ended. Err is the error that ended them, or nil if every move
+	// was completed or aborted. Leftovers are the copies that could not be deleted.
 	Over      bool
 	Err       error
 	Leftovers []string
@@ -50,9 +50,9 @@ type Mover struct {
 	moves map[uint16]*actors.PID
 	vbs   map[*actors.PID][]uint16
 	set   *actors.PID
-	// The replications count the bytes of the vbuckets that are being moved. The field counting
-	// lists those vbuckets by node. carriedBefore is the total byte count from before this bucket's
-	// moves.
+	// These fields serve to measure the moves' traffic. For each node, counting holds the vbuckets
+	// whose replicated bytes are being measured, and counted is the time of its last update.
+	// carriedBefore is the total number of bytes from before this bucket's moves.
 	counting      map[string][]uint16
 	counted       time.Time
 	carriedBefore uint64
@@ -76,9 +76,9 @@ type (
 	replicationEvent struct{ event dcp.Event }
 )
 
-// NewMover returns a mover that carries out the given moves of a bucket. The token fences off
-// earlier operations. The caller must already have sent its epoch to the bucket's workers on all
-// the given servers.
+// NewMover returns a mover that carries out the given moves of a bucket. The caller must already
+// have sent token.Epoch to the bucket's workers on all the given servers, to fence off earlier
+// operations.
 func NewMover(tracker *Tracker, bucket string, servers []string, token workercmd.Token, plans []move.Plan) *Mover {
 	return &Mover{
 		recheck: func(move.Plan) error { return nil },
@@ -215,8 +215,9 @@ func (m *Mover) handleReplicationChanged(c *actors.Context, event dcp.Event) {
 			m.fail(c, v.cause)
 		}
 	case dcp.StreamEnded:
-		// If a [move.Set] is running, send the event to its process, even if the vbucket isn't
-		// being moved: a set has to know about every stream that a node loses.
+		// A running [move.Set] needs this event even for a vbucket that it isn't moving. The node
+		// may be trying to reopen the stream, and the batched commands of the Set would cancel that
+		// attempt.
 		if pid := cmp.Or(m.set, m.moves[e.VB]); pid != nil && e.Bucket == m.bucket {
 			c.Send(pid, toMove{e.VB, moveStreamEnded{e}})
 		}
@@ -277,9 +278,9 @@ func (m *Mover) perform(c *actors.Context, effects []move.MoverEffect) {
 			effects = append(effects, m.start(c, newSet(m.env(c), e.Plans), e.Plans...)...)
 			m.set = m.moves[e.Plans[0].VB]
 		case move.Proceed:
-			// proceed only returns effects if the move has become unsafe, and these end all moves.
-			// Put them at the front of the queue, so that no other move switches to its new chain
-			// first.
+			// If the move has become unsafe, [Mover.proceed] returns the effects that stop the
+			// bucket's moves. Put them at the front of the queue, so that no other move switches to
+			// its new chain first.
 			effects = append(m.proceed(c, e.VB), effects...)
 		case move.StopMove:
 			c.Send(m.moves[e.VB], toMove{e.VB, moveStop{}})
@@ -324,8 +325,8 @@ func (m *Mover) announce(c *actors.Context, vb uint16, err error) {
 func (m *Mover) env(c *actors.Context) moveEnv { return moveEnv{m.Parts, m.bucket, m.token, c.Self()} }
 
 // start starts a process that runs the given plans: either a single move, or several as a
-// [move.Set]. If a move is refused or the process can't be started, it reports a failed move to the
-// machine, and returns the machine's effects.
+// [move.Set]. If a move has become unsafe or the process can't be started, start informs the
+// [move.Mover] state machine of the failure, and returns the resulting effects.
 func (m *Mover) start(c *actors.Context, process actors.Process, plans ...move.Plan) []move.MoverEffect {
 	for _, plan := range plans {
 		m.Events.Publish(cluster.MoveStarted{Bucket: m.bucket, VB: plan.VB, Old: plan.Old, New: plan.New, At: c.Clock().Now()})
@@ -364,7 +365,8 @@ func (m *Mover) refuse(plan move.Plan, err error) []move.MoverEffect {
 	return m.machine.Failed(plan.VB, &cluster.MoveError{VB: plan.VB, From: plan.From, To: plan.Destination(), Err: err})
 }
 
-// End ends the moves in progress. The workers finish the commands that they have already received.
+// End abandons the moves in progress, by stopping their processes. The workers still finish the
+// commands that they have already received.
 func (m *Mover) End(c *actors.Context) {
 	if m.Over {
 		return
@@ -397,8 +399,8 @@ func (m *Mover) applyThrottle(c *actors.Context) {
 // move has ended.
 const countInterval = time.Second
 
-// count updates the set of vbuckets whose traffic the replications count as move traffic. It does
-// so at most once per [countInterval].
+// count tells the nodes which vbuckets are being moved to them, so that they can measure the
+// bandwidth that the moves use. It does so at most once per [countInterval].
 func (m *Mover) count(now time.Time) {
 	if now.Sub(m.counted) < countInterval {
 		return

@@ -28,9 +28,9 @@ const (
 	// Return moves vbuckets back to the nodes that had them before a failover, after those nodes
 	// were added back automatically.
 	Return Kind = "return"
-	// Failback gives a node back the active copies that it has lost to their replicas without being
-	// failed over. That happens, for example, if its engine comes back from a crash with less data
-	// than the replicas have.
+	// Failback moves active vbuckets back to a node that was never failed over, but whose replicas
+	// on other nodes were promoted. Such promotions happen, for example, if the node's engine comes
+	// back from a crash with less data than the replicas have.
 	Failback Kind = "failback"
 	// Handover moves the actives of a node that is about to stop to their replicas.
 	Handover Kind = "handover"
@@ -38,9 +38,9 @@ const (
 
 var kinds = map[Kind]struct {
 	balances, resumes, yields bool
-	// who is the text that a rebalance of this kind has in its request's field Who. It is only set
-	// for automatic kinds. Release 0.8 doesn't store kinds, so it relies on this text to tell
-	// automatic rebalances apart.
+	// The field who is the value of [cluster.Request].Who for an automatic kind, and is empty for
+	// other kinds. Release 0.8 doesn't store kinds, so it relies on this text to tell automatic
+	// rebalances apart.
 	who string
 }{
 	Rebalance:        {balances: true, resumes: true},
@@ -58,7 +58,8 @@ var kinds = map[Kind]struct {
 // must not apply changes that an operator has prepared, but not yet started.
 func (k Kind) Automatic() bool { return kinds[k].who != "" }
 
-// Balances reports whether the buckets get balanced maps.
+// Balances reports whether a rebalance of this kind spreads each bucket's vbuckets evenly over the
+// nodes.
 func (k Kind) Balances() bool { return kinds[k].balances }
 
 // Resumes reports whether an unfinished rebalance of this kind is picked up again: retried after a
@@ -103,30 +104,33 @@ type Order struct {
 	cluster.Request
 	// Kind is required.
 	Kind Kind
-	// RefusesExpiry refuses buckets whose new copies would let documents expire early.
+	// If RefusesExpiry is set, it is an error to rebalance a bucket whose maximum TTL would make
+	// new copies expire documents too early: see [bucketWork.checkExpiry].
 	RefusesExpiry bool
 	// Warning is shown to whoever has requested the rebalance. Like the field of the same name in
 	// [cluster.Plan], it warns of consequences such as a bucket that will have too few copies.
 	Warning string
-	// Graceful are the nodes of a [GracefulFailover]: they become replicas only, and are failed
-	// over at the end.
+	// Graceful lists the nodes that a [GracefulFailover] takes out. Their actives are moved to
+	// other nodes before they are failed over.
 	Graceful []string
-	// Rebuild says which chains a rebuild fills, and Avoid where it must not put replicas.
+	// Rebuild selects the chains that a rebuild fills. The field Avoid lists the places where it
+	// must not put replicas.
 	Rebuild planner.Rebuild
 	Avoid   planner.Avoid
-	// Returning and Leaving are only set for the kind [Return], which gives vbuckets back to nodes
-	// that were added back automatically. Both map a bucket's name to a list of nodes.
+	// Returning and Leaving are only set for a [Return]. Both map a bucket's name to a list of
+	// nodes.
 	//
-	// Returning lists the nodes that get their vbuckets back. Only they join the bucket. Any
-	// diverged copies on them are saved and then deleted.
+	// Returning lists the nodes that rejoin the bucket and get their vbuckets back. Any diverged
+	// copies on them are saved and then deleted.
 	//
-	// Leaving lists the nodes that an operator had already begun to move data off. Their remaining
-	// copies are moved away.
+	// Leaving lists the nodes that an operator's unfinished rebalance was emptying. A Return
+	// respects that intent, and moves their remaining copies away.
 	Returning, Leaving map[string][]string
 	// Discard is only set for a [Reconciliation]. It lists the nodes whose diverged copies may be
 	// deleted, once their changes have been saved.
 	Discard []string
-	// Failbacks are the replicas that a [Failback] or a [Handover] makes active.
+	// Failbacks lists, by node and bucket, the replicas to promote to active. It is only set for
+	// the kinds [Failback] and [Handover].
 	Failbacks []catalog.Failback
 	// Chosen and AllowsLoss are for a [KeepCopy], which works on a single bucket. Chosen says which
 	// copies to keep. AllowsLoss means that the operator accepts the loss of documents: see the

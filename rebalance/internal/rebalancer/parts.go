@@ -103,9 +103,10 @@ func (m PauseMoves) String() string {
 	return "resume"
 }
 
-// The other messages to a rebalancer, and its last message to its parent.
+// Messages between a rebalancer and its parent process.
 type (
-	// Stop ends the rebalance. Moves whose switch has begun complete first.
+	// Stop ends the rebalance. Moves that have begun to switch to their new chain are completed
+	// first.
 	Stop struct{}
 	// ThrottleChanged means that the cluster has a new throttle.
 	ThrottleChanged struct{}

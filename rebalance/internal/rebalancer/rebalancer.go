@@ -26,9 +26,9 @@ type rebalancer struct {
 	// pending are the buckets that have not begun, and current is the one in progress.
 	pending []string
 	current *bucketWork
-	// discarded lists, by bucket, the diverged copies that were deleted ahead of the bucket's turn,
-	// so that they can be added to its report later. [bucketWork.rejoinAll] deletes them while the
-	// first bucket is being prepared. Until that is done, the map is nil.
+	// discarded lists, by bucket, the diverged copies that [bucketWork.rejoinAll] deleted at the
+	// start of the rebalance. Buckets are rebalanced one at a time, so each entry is kept here
+	// until its bucket's report is written. The map is nil until rejoinAll has run.
 	discarded map[string]cluster.Divergence
 	// earlier is only set for a handover. It has the state of each bucket's copies from when the
 	// handover began: see [Parts.readEarlier].
@@ -38,9 +38,11 @@ type rebalancer struct {
 	// cancel cancels the current background work, such as preparing or finishing a bucket.
 	cancel context.CancelFunc
 	abort  abortMachine
-	// over means that the report has been sent to the parent, which will stop this process.
+	// over means that this process has sent [Ended] to its parent process, and is waiting to be
+	// stopped.
 	over bool
-	// paused means that the next mover starts paused.
+	// paused means that the moves are paused. It carries the pause over from one bucket's [Mover]
+	// to the next.
 	paused bool
 	needed nodes.NeededNodes
 	// full are the nodes that are out of memory or disk space, and may block the moves.
@@ -63,12 +65,13 @@ type (
 		err       error
 	}
 	bucketFinished struct{ err error }
-	// discardEnded means that the permission to delete diverged copies has been withdrawn.
+	// discardEnded is the result of revoking an operator's permission to delete diverged copies,
+	// which [rebalancer.complete] does in the background.
 	discardEnded struct{ err error }
 	// nodeDue means that a node that was down has had time to return.
 	nodeDue struct{ node string }
-	// fullDue means that it is time to poll a full node. fullPolled carries the node's copies, or
-	// nil if the node has not answered.
+	// fullDue means that it is time to poll a node that is out of memory or disk space. fullPolled
+	// carries the node's copies, or nil if the node has not answered.
 	fullDue    struct{ node string }
 	fullPolled struct {
 		node   string
@@ -187,7 +190,8 @@ func (r *rebalancer) handleBucketList(c *actors.Context, m bucketsListed) error 
 	return r.next(c)
 }
 
-// run does work in the background, until r.cancel is called.
+// run calls f in a goroutine, and delivers its result to this process as a message. Calling
+// r.cancel cancels f's context.
 func (r *rebalancer) run(c *actors.Context, f func(ctx context.Context) any) {
 	r.cancel = workercmd.Go(c, f)
 }
@@ -315,9 +319,9 @@ func (r *rebalancer) handleFullNodePoll(c *actors.Context, m fullPolled) error {
 
 // complete ends a rebalance that has been through all its buckets.
 //
-// If an operator has given permission to delete the diverged copies on some nodes, this rebalance
-// has used that permission, so complete revokes it first. It doesn't do that after an automatic
-// rebalance, a rebuild, or a rebalance that has skipped a bucket.
+// An operator's permission to delete diverged copies is good for one full rebalance, so it is
+// revoked here. Automatic rebalances, rebuilds, and rebalances that have skipped a bucket don't use
+// it up.
 func (r *rebalancer) complete(c *actors.Context) error {
 	used := lists.Union(r.report.Nodes.Keep, r.report.Nodes.Eject)
 	if r.abort.refused != nil || r.order.Kind.Automatic() || r.order.Kind.Rebuilds() || !r.Members.MayDiscard(used) {
@@ -398,8 +402,8 @@ func (r *rebalancer) handleMovesDone(c *actors.Context, err error) error {
 	return nil
 }
 
-// end ends the rebalance. It does not wait for work in progress, but may take a moment to find out
-// which node is to blame.
+// end ends the rebalance, without waiting for work in progress. If the rebalance has failed, end
+// may first take a moment to find out which node caused the failure.
 func (r *rebalancer) end(c *actors.Context, err error) error {
 	if err == nil || r.abort.stopping {
 		return r.conclude(c, err)

@@ -14,19 +14,20 @@ import (
 // server, that node's old copies can fill the gaps right away. So before the first move, the code
 // in this file puts those copies back into their chains, in all buckets of the rebalance.
 
-// readmits reports whether this rebalance may fill empty replica slots with the old copies on a
-// former server, without moving anything. All rebalances may, except rebuilds and those that
-// execute a plan. A plan is only valid for the map that it was computed from, and filling slots
-// would change that map.
+// readmits reports whether this rebalance may restore missing replicas before its moves begin, by
+// reusing the old copies on nodes that rejoin the bucket.
+//
+// Rebuilds may not, because they add no nodes to a bucket. Nor may a rebalance that was given a
+// precomputed [cluster.Plan], because that plan is only valid for an unchanged map.
 func (o *Order) readmits() bool { return o.Plan == nil && !o.Kind.Rebuilds() }
 
-// rejoinAll restores replicas from the old copies on former servers, by calling [bucketWork.rejoin]
-// for this bucket and for the given later buckets of the rebalance. The buckets are handled in
-// parallel, so that a small one doesn't wait for a large one to warm up.
+// rejoinAll calls [bucketWork.rejoin] for this bucket and for the given ones, which the rebalance
+// has yet to begin. The calls run in parallel, so that a small bucket doesn't wait for a large one
+// to warm up.
 //
-// It returns the diverged copies that were deleted in the later buckets, and any error for this
-// bucket. Errors for the later buckets are only logged, because each is prepared in full when its
-// turn comes.
+// Rejoining may delete diverged copies. rejoinAll returns those of the given buckets, for their
+// reports. It only logs the errors of these buckets, because the work is repeated before their
+// moves.
 func (w *bucketWork) rejoinAll(ctx context.Context, later []string) (map[string]cluster.Divergence, error) {
 	discarded := map[string]cluster.Divergence{}
 	if len(later) == 0 || !w.order.readmits() {
@@ -51,9 +52,9 @@ func (w *bucketWork) rejoinAll(ctx context.Context, later []string) (map[string]
 	return discarded, err
 }
 
-// rejoin fills the bucket's empty replica slots with the old copies on former servers that this
-// rebalance brings back. It makes those nodes servers again, and has the janitor repair the bucket.
-// It does nothing if there is no such node, or no empty slot.
+// rejoin fills the bucket's empty replica slots with old copies. It applies when this rebalance
+// brings back nodes that used to serve the bucket: rejoin makes them servers again, and has the
+// janitor repair the bucket. It does nothing if there is no such node, or no empty slot.
 func (w *bucketWork) rejoin(ctx context.Context) error {
 	doc, err := w.Buckets.Get(ctx, w.name)
 	if err != nil || !planner.LacksReplicas(doc) {

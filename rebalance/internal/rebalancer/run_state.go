@@ -56,7 +56,8 @@ func (s *RunState) Show(p cluster.Progress) {
 	})
 }
 
-// ShowTotals is like [RunState.Show], but leaves the list of moves as it is.
+// ShowTotals publishes the rebalance's progress like [RunState.Show], except that the fields
+// InFlight and Stuck keep their published values.
 func (s *RunState) ShowTotals(p cluster.Progress) {
 	view := s.View().Progress
 	p.InFlight, p.Stuck = view.InFlight, view.Stuck

@@ -193,24 +193,26 @@ func (t *Tracker) announceStuck(now time.Time) {
 	t.Events.Publish(cluster.RebalanceStuck{ID: t.report.ID, Stuck: *view.Stuck, At: now})
 }
 
-// countItems finds out how many documents the new copies need, for the progress display. It asks
-// the servers in the background. That is expensive, because an engine has to open every data file.
-// So a rebalance that doesn't balance the bucket uses the counts in its move plans instead, if they
-// are all known.
+// countItems finds out how many documents the new copies need, for the progress display. Normally
+// it asks the servers in the background.
 func (t *Tracker) countItems(c *actors.Context, w *bucketWork) {
+	// Asking is expensive, because an engine has to open every data file. So rebuilds and the other
+	// kinds that don't compute a balanced map make do with the counts in their plans.
 	if needs, known := progress.PlannedNeeds(w.plans); known && !w.order.Kind.Balances() {
 		t.machine.Counted(needs)
 		return
 	}
 	plans := w.plans // the field changes after the moves
 	c.Go(func(ctx context.Context) any {
-		// The copies on servers that don't answer stay uncounted.
+		// Ignore errors. If a server doesn't answer, its copies are merely missing from the
+		// document totals in the progress display.
 		answers, _ := t.Workers.QueryWithItems(ctx, w.name, w.servers)
 		return itemsCounted{w.name, progress.CopyNeeds(plans, answers)}
 	})
 }
 
-// saveDraft publishes the report so far, in case this process dies.
+// saveDraft copies the unfinished report to the shared [RunState], where the parent process can
+// still read it if this process dies.
 func (t *Tracker) saveDraft() {
 	draft := t.report
 	draft.Buckets = slices.Clone(draft.Buckets)

@@ -26,8 +26,8 @@ type Agents struct {
 	peers map[string]*peer
 	// silent lists the nodes that have stopped responding, each with the error that showed it.
 	silent map[string]error
-	// The field opened is when this manager started, and so the latest time at which the previous
-	// manager can have renewed its sessions with the agents.
+	// The time in opened is when this manager started. The previous manager can't have renewed its
+	// sessions with the agents any later, so [Agents.Release] can tell when they have expired.
 	opened time.Time
 }
 
@@ -107,11 +107,13 @@ func (ag *Agents) Start(ctx context.Context, bucket, node string) error {
 	return err
 }
 
-// Stop records that the node no longer serves a bucket, and makes the agent end the bucket's
-// replications. It returns the seqnos that the node has confirmed, unless the agent's release is
-// too old to report them. If the agent cannot be reached, Stop fails, and the request is repeated
-// once the agent is reachable. The error wraps ECONNREFUSED if no agent runs at the address, in
-// which case no replications run there either.
+// Stop makes a node's agent end the replications of a bucket that the node no longer serves. It
+// returns the seqnos up to which the node may have acknowledged durable writes, unless the agent's
+// release is too old to report them.
+//
+// If the agent is unreachable, Stop returns an error, but the request stays queued until the agent
+// is back. The error wraps ECONNREFUSED if no agent runs at the address, in which case no
+// replications run there either.
 func (ag *Agents) Stop(ctx context.Context, bucket, node string) (workercmd.Confirmed, error) {
 	p := ag.peer(node)
 	if p == nil {
@@ -165,9 +167,9 @@ func (ag *Agents) Call(ctx context.Context, node, request, bucket string, args, 
 	return p.publicError(err)
 }
 
-// Leave makes a node's agent stop all replications and leave the cluster. If that succeeds, the
-// agent is sent no more requests. That only changes if the node is removed, so that [Options].Peer
-// no longer knows it, and is then added again.
+// Leave makes a node's agent stop all replications and leave the cluster. After Leave has
+// succeeded, the agent gets no more requests until the node has been removed from [Options].Peer
+// and added again.
 func (ag *Agents) Leave(ctx context.Context, node string) error {
 	p := ag.peer(node)
 	if p == nil {
@@ -193,9 +195,8 @@ func (ag *Agents) Peer(node string) (Peer, bool) {
 	return p.status(), true
 }
 
-// Answers reports whether the wrong agent answers at a node's address. For example, Answers("n2",
-// "n1") is true if the manager has dialled the address configured for n1's agent, and has reached
-// n2's agent there.
+// Answers reports whether the agent of the first given node answers at the address that is
+// configured for the second node's agent.
 func (ag *Agents) Answers(other, node string) bool {
 	p := ag.peer(node)
 	if p == nil {

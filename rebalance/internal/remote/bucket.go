@@ -23,8 +23,8 @@ type bucket struct {
 	// Commands for the bucket wait during that time. They wait even if the bucket has been started
 	// before, because the agent may have stopped it on its own since.
 	wanted, startRequested bool
-	// instance is the agent process in which the bucket runs, or empty while the bucket is being
-	// started. err is why the bucket could not be started.
+	// instance is the ID of the agent process that was asked to start the bucket's worker and
+	// replications. It is empty while they are being started. err is why they could not be started.
 	instance string
 	err      error
 	// lock is held while a request to start or stop the bucket is under way. Only one such request
@@ -116,8 +116,8 @@ func (p *peer) wantedBuckets() (names []string) {
 	return names
 }
 
-// canSend reports whether an update can be sent now. An update for a bucket has to wait until that
-// bucket runs.
+// canSend reports whether one of the queued [updates] can be sent to the agent now. An update about
+// a bucket has to wait until the agent has started that bucket's worker.
 func (p *peer) canSend(key updateKey) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -149,8 +149,8 @@ func (p *peer) endUnserved(ctx context.Context, s *session) {
 // processName is the registered name of a [workerProxy].
 func processName(bucket, node string) string { return "remote/" + bucket + "/" + node }
 
-// workerProxy is the local proxy for the remote worker of a bucket. It forwards commands, and sends
-// changes to the same vbucket one at a time.
+// workerProxy is the local proxy for the remote worker of a bucket. It forwards commands to that
+// worker. If several commands change the same vbucket, it forwards them one at a time.
 type workerProxy struct {
 	actors.Base
 	*peer
@@ -159,19 +159,18 @@ type workerProxy struct {
 	queue   workercmd.Queue
 	lastID  int
 	pending map[int]pendingCall
-	// The flag starting is set while a request to start the bucket is in progress. If another start
-	// is asked for during that time, the flag again is set, and the request is repeated afterwards.
+	// While a request to start the bucket is in progress, p.starting is true. Asking for another
+	// start during that time sets p.again, which repeats the request afterwards.
 	starting, again bool
 	// pipelined maps a vbucket to a [pipelinedCommand]: the vbucket's next command, which was sent
 	// in advance as part of the request for the previous command.
 	pipelined sync.Map
 	// copies is the last answer to a [workercmd.Query] without document counts.
 	copies atomic.Pointer[knownAnswer]
-	// steady means that the last two queries for the bucket's copies got the same answer, and that
-	// no query is in flight. That shows that the bucket is idle, and that its engine responds.
-	//
-	// Only in that state may a query be sent over the [exchange], the shared stream of batched
-	// requests. Queries can't be cancelled there, so they would pile up if the engine were frozen.
+	// steady is true if the next query for the bucket's copies may be sent over the shared
+	// [exchange]. Queries can't be cancelled there, so they would pile up if the engine were
+	// frozen. It is therefore only true if the previous query has been answered, and showed no
+	// change.
 	steady atomic.Bool
 }
 

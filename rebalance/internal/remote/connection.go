@@ -192,9 +192,9 @@ func (p *peer) maxLease() time.Duration {
 	return min(lease, time.Until(p.Until()))
 }
 
-// extendLease notes that the agent may consider the session valid until the given time. After a
-// call of [Agents.Release], the session is meant to expire. During that time extendLease does
-// nothing and returns false, and the caller must not open or renew a session.
+// extendLease notes that the agent may consider the session valid until the given time. It does
+// nothing and returns false while [Agents.Release] is letting the session expire. The caller must
+// not open or renew a session in that case.
 func (p *peer) extendLease(until time.Time) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -15,9 +15,8 @@ type directory struct {
 	agents *Agents
 	// connected has the agents with a connection, by node.
 	connected map[string]*peer
-	// The flag working is set while a goroutine is starting and stopping connection processes. If
-	// the set of agents changes during that time, the flag again is set, and the work is repeated
-	// afterwards.
+	// While a goroutine is starting and stopping connection processes, d.working is true. A change
+	// to the agents during that time sets d.again, which repeats the work afterwards.
 	working, again bool
 }
 

@@ -29,22 +29,23 @@ type eventStream struct {
 	instance string
 	last     uint64
 	waiting  []heldAnswer
-	// The map up lists the replications that are connected, according to the events so far. The
-	// value is the Incarnation from the replication's latest event, which is needed to report its
-	// crash.
+	// The keys of es.up are the replications that are connected, according to the events so far.
+	// Each value is the Incarnation from the replication's latest event. It is used if the manager
+	// has to generate a [dcp.ReplicationCrashed] event itself.
 	up map[dcp.Replication]uint64
 }
 
-// heldAnswer is an answer that waits for an event. ready is closed once the event has been
-// delivered.
+// heldAnswer stands for an agent's answer that the [eventStream] is holding back until all earlier
+// events have been delivered. The channel ready is closed once the event with the given number has
+// been delivered.
 type heldAnswer struct {
 	number uint64
 	ready  chan struct{}
 }
 
-// begin is called for each new session. If the session is with the same agent process as before,
-// the events continue where they left off. Otherwise the events that the process has recorded so
-// far are skipped.
+// begin sets the point from which a new session reads the agent's events. If the agent process is
+// the same as in the last session, reading resumes after the last delivered event. With a new
+// process, it starts at the first event after the session was opened.
 func (es *eventStream) begin(w *wire.Welcome) {
 	es.mu.Lock()
 	defer es.mu.Unlock()
@@ -259,9 +260,9 @@ func (es *eventStream) reportCrashes(reason error) {
 	for link := range up {
 		known[link.Bucket] = true
 	}
-	// es.up misses the replications that started before this manager first connected to the agent,
-	// because it never saw their events. So if no replication is known for a bucket, assume that
-	// there is one from every node that has sent data to this node.
+	// The manager has seen no events from replications that started before it first connected to
+	// the agent, but their crashes must be reported too. So if no replication is known for a
+	// bucket, assume that there is one from every node that has sent data to this node.
 	for _, bucket := range es.peer.wantedBuckets() {
 		if !known[bucket] {
 			es.peer.heardFrom(func(producer string, _ time.Time) {

@@ -17,7 +17,8 @@ const (
 	// batching pays off. When several moves get their replies together, this delay is enough for
 	// all their next requests to end up in one batch.
 	linger = time.Millisecond
-	// maxQueued is the maximum number of orders in one write. Further callers wait.
+	// maxQueued is how many requests can be queued for the next write to the agent. Further callers
+	// wait.
 	maxQueued = 256
 )
 
@@ -29,15 +30,16 @@ type exchange struct {
 	// function end terminates the exchange, and so closes that channel.
 	ended <-chan struct{}
 	end   context.CancelFunc
-	// queued holds the encoded orders that are waiting to be written. batch holds those that are
-	// being written.
+	// queued holds the encoded requests that are waiting to be sent to the agent. batch holds those
+	// that are being sent.
 	queued chan []byte
 	batch  bytes.Buffer
 	// answers maps the ID of each unanswered order to a chan []byte for its answer.
 	answers sync.Map
 }
 
-// newExchange returns an exchange whose first line is the request itself. It ends with ctx.
+// newExchange returns an [exchange] that lasts until ctx ends. The argument is the encoded
+// [wire.ExchangeRequest] that opens the stream, and is sent ahead of everything else.
 func newExchange(ctx context.Context, request []byte) *exchange {
 	ctx, cancel := context.WithCancel(ctx)
 	e := &exchange{ended: ctx.Done(), end: cancel, queued: make(chan []byte, maxQueued)}
@@ -69,13 +71,13 @@ func (e *exchange) Read(p []byte) (int, error) {
 	return e.batch.Read(p)
 }
 
-// Close unblocks Read, and fails all unanswered orders.
+// Close unblocks Read, and fails all requests that are still waiting for an answer.
 func (e *exchange) Close() error {
 	e.end()
 	return nil
 }
 
-// ask sends an order and waits for the answer.
+// ask sends a request to the agent and waits for the answer.
 func (e *exchange) ask(ctx context.Context, r outgoing) (answer wire.Answer, err error) {
 	line, err := json.Marshal(r)
 	if err != nil {

@@ -52,13 +52,15 @@ type Options struct {
 	// Serves reports whether a node is a server of a bucket. If an agent still runs the
 	// replications of a bucket that its node no longer serves, it is told to stop them.
 	Serves func(ctx context.Context, bucket, node string) (bool, error)
-	// Start has the number of connections and the limits for every bucket's replications.
+	// The field Start holds the replication settings that are sent with every request to start a
+	// bucket on an agent.
 	Start wire.Start
 	// Limit returns an agent's timeout for a command, 0 for none.
 	Limit  func(workercmd.Command) time.Duration
 	Errors *errdata.Codecs
-	// Public converts an agent's errors for the callers. It is applied to every error in answers,
-	// calls, events and peers, and returns nil for nil.
+	// Public translates an error from a node's agent, or from the connection to it, into an error
+	// of the public API. It is applied to every error that this package passes on, and must return
+	// nil for nil.
 	Public func(node string, err error) error
 
 	// Events receives the replication events of all agents, and SupervisorEvents the events of
@@ -66,8 +68,9 @@ type Options struct {
 	// copy.
 	Events           *actors.Bus[dcp.Event]
 	SupervisorEvents *actors.Bus[supervisor.Event]
-	// Announce receives each event before Events does, together with the agent process that sent
-	// the event, if any. Announce may be nil.
+	// Announce, if not nil, lets the manager forward replication events to another destination. It
+	// is called before each event is published on Events. Its first argument is the ID of the agent
+	// process that sent the event, or empty.
 	Announce func(instance string, e dcp.Event)
 	StateSet func(bucket, node string, s workercmd.CopyState)
 	// Changed is called when an agent has connected, disconnected, restarted or refused this

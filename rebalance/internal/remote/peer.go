@@ -84,13 +84,15 @@ type peer struct {
 // nextID returns a new ID for a request to the agent.
 func (p *peer) nextID() string { return p.series + "/" + strconv.FormatUint(p.lastID.Add(1), 36) }
 
-// session is a session with an agent.
+// session is the manager's side of a lease from an agent. The agent carries out this manager's
+// commands for as long as heartbeats keep renewing the lease.
 type session struct {
 	wire.Welcome
 	// cluster is the cluster's UUID at the time the session was opened. If the UUID changes, this
 	// session is replaced by a new one.
 	cluster string
-	// clock is only used by the connection.
+	// clock estimates the time on the agent's clock. It needs no lock, because only the process
+	// that opens the session and sends its heartbeats uses it.
 	clock agentClock
 	// The field orders is the open [exchange], the stream over which small requests are sent to the
 	// agent in batches. It is nil if no exchange is open.
@@ -156,8 +158,9 @@ type request struct {
 	// awaitTimeout limits how long the request waits for an unreachable agent to come back. The
 	// wait never exceeds retryTimeout, which is also the default.
 	awaitTimeout time.Duration
-	// instance is the agent process that the request is for. If empty, it is set to the first
-	// process that the request reaches.
+	// instance is the ID of the agent process that the request is for. The request fails if the
+	// agent has restarted, and so has another ID. If instance is empty, the first attempt to send
+	// the request sets it.
 	instance string
 	// needsBucket makes the request wait until the bucket runs at the agent.
 	needsBucket bool
@@ -180,14 +183,15 @@ type request struct {
 	// request, so that the agent can start it as soon as this one has succeeded. That saves a round
 	// trip.
 	next *wire.Next
-	// id is the request's ID, which [peer.do] normally assigns. But if the command has already been
-	// sent ahead, along with an earlier request, the caller sets id to the ID that was used then.
-	// It also sets earlyAnswer if the command's reply has already arrived.
+	// id is the request's ID, which [peer.do] normally assigns. But if the agent has already
+	// received this request as the [wire.Next] of an earlier one, the caller sets id to the ID that
+	// was used then. The caller also sets earlyAnswer if the reply has already arrived.
 	id          string
 	earlyAnswer *wire.Answer
 }
 
-// knownAnswer is a large answer, kept because it often stays the same.
+// knownAnswer is an agent's last answer to a query that the manager repeats. The manager sends the
+// digest with the next query, so that the agent needn't resend an unchanged value.
 type knownAnswer struct {
 	digest string
 	value  json.RawMessage
@@ -454,7 +458,8 @@ func (p *peer) open(ctx context.Context, client *http.Client, name string, sent 
 	return response.Body, nil
 }
 
-// callControl sends a request about the session itself, without repeating it.
+// callControl sends a request that manages the session, such as a heartbeat. It makes only one
+// attempt.
 func (p *peer) callControl(ctx context.Context, s *session, limit time.Duration, name string, args, value any) error {
 	limited, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()

@@ -42,10 +42,9 @@ type phases struct {
 	// traffic. Their engines couldn't write to disk during warm-up, and won't serve clients until
 	// they load the bucket again: see refused.go.
 	refused []string
-	// defers makes [phases.setStates] postpone a promotion if the new active would need a replica
-	// on a restarted node for its majority. That node may turn out to be unable to serve, which
-	// changes the topology to use: see deferred.go. The caller must finish these promotions with
-	// [phases.promoteDeferred].
+	// If defers is true, [phases.setStates] postpones promotions whose new majority depends on a
+	// restarted node, because that node may still fail to enable client traffic: see deferred.go.
+	// The caller must finish these promotions with [phases.promoteDeferred].
 	defers bool
 	// streamTimeout is how long [phases.openStreams] waits for streams to come up. Streams that
 	// take longer are opened in the background: see [workercmd.OpenStreams].Patience. If it is 0,
@@ -54,9 +53,9 @@ type phases struct {
 	// closeOnlyIfNeeded makes [phases.closeStreams] skip the nodes that have no stream to close,
 	// which saves a round trip.
 	closeOnlyIfNeeded bool
-	// awaitsPromotions gives priority to promotions when several buckets are failed over at once.
-	// This bucket's existing actives then only get their new topologies after their node has
-	// promoted its replicas in the other buckets: see apply_order.go.
+	// awaitsPromotions is true in a failover, where promotions are the most urgent work. It delays
+	// a node's topology updates for this bucket until that node has promoted its replicas in the
+	// other buckets too: see apply_order.go.
 	awaitsPromotions bool
 }
 
@@ -98,11 +97,8 @@ func (p *phases) retainsAll(node string) bool {
 }
 
 // retain adds a vbucket's streams to the list of streams that must not be closed. Normally these
-// are the streams in the decision.
-//
-// A decision that leaves the vbucket unchanged lists no streams. The vbucket then keeps its current
-// streams, including those that are reconnecting. The exception is a stream into a copy that may
-// have to be rebuilt from scratch: see [poll.mayBeStale].
+// are the streams in its [Decision]. If the Decision leaves the vbucket unchanged, they are its
+// current streams, including those that are reconnecting.
 func (p *phases) retain(d Decision) {
 	if d.Hold == nil {
 		for _, s := range d.Streams {
@@ -114,6 +110,7 @@ func (p *phases) retain(d Decision) {
 	}
 	for node, retained := range p.retained {
 		answer, answered := p.answers[node]
+		// A copy that may have to be rebuilt from scratch must not resume from its old data.
 		if p.mayBeStale(d.VB, node) {
 			continue
 		}
@@ -122,8 +119,8 @@ func (p *phases) retain(d Decision) {
 		} else if producer, wanted := answer.Wanted[d.VB]; wanted {
 			retained[d.VB] = producer
 		} else if chain := p.doc.Map[d.VB]; !answered && slices.Contains(chain.Replicas(), node) {
-			// The node hasn't answered, but it should have this stream. Keep the stream, so that it
-			// resumes when the node returns.
+			// The node hasn't reported its streams, but the map says that it has a replica. Retain
+			// that replica's stream, or the next command to reach the node would close it.
 			retained[d.VB] = chain.Active()
 		}
 	}
@@ -166,15 +163,8 @@ func (p *phases) setStates(ctx context.Context) {
 }
 
 // rememberPromotions records the seqnos at which a node has just promoted its copies to active, so
-// that their failover logs can be corrected later. An engine starts the new log entry at the last
-// persisted seqno, which is too low if the copy has more data in memory: see [Promotions]. So only
-// copies with unpersisted data are recorded.
-//
-// There are two special cases:
-//   - A copy that has less data now than before its promotion is skipped. Its engine has restarted
-//     with only the persisted data, so its log is correct.
-//   - A copy in an ephemeral bucket counts as having persisted nothing, whatever it reports. Engine
-//     7.6 always starts such a copy's new log entry at seqno 0.
+// that their failover logs can be corrected later: see [Promotions]. Only copies with unpersisted
+// data need that correction.
 func (p *phases) rememberPromotions(ctx context.Context, node string, states []workercmd.CopyState) {
 	copies := p.answers[node].Copies
 	hasNoDisk := p.MayBeEphemeral != nil && p.MayBeEphemeral(ctx, p.bucket)
@@ -182,16 +172,20 @@ func (p *phases) rememberPromotions(ctx context.Context, node string, states []w
 	for _, s := range states {
 		was := copies[s.VB]
 		if hasNoDisk {
+			// In an ephemeral bucket, engine version 7.6 starts the new log entry at seqno 0,
+			// whatever the copy reports as persisted.
 			was.Persisted = 0
 		}
 		if s.State == mcbp.VBucketActive && was.State != mcbp.VBucketActive && was.Persisted < was.Complete {
 			promoted = append(promoted, s.VB)
 		}
 	}
-	// The error can be ignored. If a copy's failover log can't be read, its promotion just isn't
-	// recorded, and later decisions use the log as the engine reports it.
+	// The error can be ignored. If a copy's failover log can't be read, that log merely goes
+	// uncorrected.
 	histories, _ := p.readHistories(ctx, node, promoted)
 	for i, vb := range promoted {
+		// Skip a copy that has less data than before its promotion. Its engine has restarted with
+		// only the persisted data, so its log is correct.
 		if history := histories[i]; len(history.Entries) > 0 && history.High >= copies[vb].Complete {
 			p.promotions.Remember(p.bucket, vb, kv.FailoverEntry{UUID: history.Entries[0].UUID, Seqno: copies[vb].Complete})
 		}
@@ -249,8 +243,9 @@ func (p *phases) openStreams(ctx context.Context) (refused bool) {
 		}
 		for _, vb := range into.refused {
 			if p.result.Held[vb] != nil {
-				// This vbucket was left unchanged, and its copies haven't been compared. A rollback
-				// might lose data, so don't allow one in the next round either.
+				// Don't add the stream to p.rollBack, which would let its next attempt roll the
+				// replica back. This vbucket's copies haven't been compared, so a rollback might
+				// lose data.
 				continue
 			}
 			refused, p.rollBack[vbmap.Stream{VB: int(vb), Producer: cmp.Or(into.resume[vb], into.open[vb]), Consumer: node}] = true, true
@@ -259,22 +254,20 @@ func (p *phases) openStreams(ctx context.Context) (refused bool) {
 	return refused
 }
 
-// mayConnect reports whether streams from or to a node may be opened. Two conditions apply:
-//   - The node's worker has accepted this run's epoch: see [run.prepare].
-//   - The node isn't known to have client traffic disabled, as it has after a restart. A connection
-//     to such a node would only wait until traffic is enabled.
+// mayConnect reports whether streams from or to a node may be opened. The node must be ready: see
+// [run.prepare]. Nodes that are known to refuse clients, as they do after a restart, are ruled out
+// too, because a connection to them would just hang.
 func (p *phases) mayConnect(node string) bool {
 	answer, answered := p.answers[node]
 	return slices.Contains(p.ready, node) && (answer.Admits || slices.Contains(p.opened, node) || !answered)
 }
 
 // streamsOf returns the streams to open for a vbucket. Normally these are the streams in its
-// decision.
+// [Decision].
 //
-// If one replica doesn't answer, the decision leaves the vbucket unchanged, and lists no streams.
-// But the other replicas should keep replicating. A node's worker usually takes care of that, by
-// reopening the streams that it was told about earlier. A newly started worker hasn't been told
-// about any, so streamsOf returns the streams for the replicas on its node.
+// If one replica doesn't answer, the Decision lists no streams, but the other replicas should keep
+// replicating. Most nodes reopen their streams by themselves. A node whose worker has just started
+// doesn't know its streams, so streamsOf returns the streams into such nodes.
 func (p *phases) streamsOf(d Decision) (streams []vbmap.Stream) {
 	if !p.awaitsReplica(d) {
 		return d.Streams
@@ -294,12 +287,11 @@ func (p *phases) streamsOf(d Decision) (streams []vbmap.Stream) {
 // streams describes the streams that [phases.openStreams] opens into one node, and the outcome of
 // opening them.
 type streams struct {
-	// Both fields map a vbucket to the producer of its stream. They differ in whether the stream
-	// may roll back this node's copy:
-	//   - The streams in the field resume may not. They are refused if they need a rollback.
-	//   - The streams in the field open may, because they were refused in an earlier round, and the
-	//     copies have been compared again since. The rollback is still refused if the producer has
-	//     restarted since that comparison began.
+	// Both fields map a vbucket to the producer of its stream. A stream is normally listed in
+	// s.resume, and is refused if it would roll back this node's copy.
+	//
+	// After such a refusal, the repair compares the copies again, and lists the stream in s.open.
+	// That allows the rollback, unless the producer has restarted since the comparison began.
 	resume, open map[uint16]string
 	// refused lists the vbuckets whose streams the worker has refused, because they would have
 	// rolled a copy back.
@@ -350,11 +342,9 @@ func (p *phases) involvesBroken(d Decision) bool {
 		slices.ContainsFunc(d.Actions, func(a Action) bool { return p.broken[a.Node] != nil })
 }
 
-// mustSkip reports whether a decision has to be skipped, because an earlier phase has failed on
-// some node. That is so in two cases:
-//
-//   - The failed node may still have a stream of the vbucket, which should have been closed.
-//   - The failed node is in the decision's chain, or has one of its actions.
+// mustSkip reports whether a [Decision] has to be skipped because an earlier phase has failed on
+// some node. That is so if the Decision involves that node, or if the node had a stream of the
+// vbucket, which it may have failed to close.
 func (p *phases) mustSkip(d Decision) bool {
 	for node := range p.broken {
 		_, up := p.answers[node].Streams[d.VB]
@@ -366,11 +356,12 @@ func (p *phases) mustSkip(d Decision) bool {
 	return p.involvesBroken(d)
 }
 
-// admit admits clients to the restarted servers, which refuse them at first.
+// admit enables client traffic on the restarted servers. An engine starts with traffic disabled, so
+// that its copies can be checked first.
 //
-// Such a server may have the active copy of a vbucket that is held, or that could not be repaired.
-// That copy is first set to dead, because it may be outdated, and writes to it would then be lost.
-// Its data is kept, and a later decision makes either that copy or another one active.
+// Such a server may have the active copy of a vbucket that the repair has left unchanged or failed
+// to fix. That copy is first set to dead, because it may be outdated, and writes to it would be
+// lost. Its data is kept, and a later decision makes either that copy or another one active.
 func (p *phases) admit(ctx context.Context) {
 	refusing := map[string][]uint16{} // servers that refuse clients, with the copies to make dead
 	for node, answer := range p.answers {
@@ -385,8 +376,8 @@ func (p *phases) admit(ctx context.Context) {
 			case d.Hold != nil, p.mustSkip(d):
 				refusing[node] = append(undecided, d.VB)
 			case d.Again:
-				// The next round may still demote this active, so keep clients away from its node
-				// for now.
+				// A follow-up decision may still demote this active. So remove its node from those
+				// whose client traffic is enabled below.
 				delete(refusing, node)
 			}
 		}
@@ -408,23 +399,22 @@ func (p *phases) admit(ctx context.Context) {
 	p.refused = lists.Keep(p.ready, func(node string) bool { return errors.Is(failed[node], errAdmissionRefused) })
 }
 
-// awaitedAdmission reports whether enabling client traffic on a restarted node, in this round, has
-// unblocked work for another round. There are two kinds of such work:
-//   - Deleting the replicas that have to be rebuilt from scratch. A replica is only deleted while
-//     its active serves clients.
-//   - Adding the node's replicas back to their actives' topologies. They were left out if an
-//     earlier attempt to enable traffic on the node had failed.
+// awaitedAdmission reports whether the repair needs another round, because some work had to wait
+// for [phases.admit] to enable client traffic on a node:
+//   - A replica that has to be rebuilt from scratch can only be deleted while its active serves
+//     clients.
+//   - A node that has failed to enable traffic is left out of the topologies until it succeeds.
 func (p *phases) awaitedAdmission() bool {
 	hasStale := slices.ContainsFunc(p.decisions, func(d Decision) bool { return len(d.Stale) > 0 })
 	return (len(p.opened) > 0 && hasStale) || len(p.known.Refusing(p.opened)) > 0
 }
 
 // admitOn enables client traffic on a restarted node. First it sets the node's copies of the given
-// vbuckets to dead. These are actives that this round couldn't repair, and that may be outdated.
+// vbuckets to dead, because they are actives that couldn't be repaired, and may be outdated.
 func (p *phases) admitOn(ctx context.Context, node string, undecided []uint16) error {
 	if err := p.silent[node]; err != nil {
-		// The node has failed or restarted since the poll, so the decisions have ignored its
-		// copies. One of them may be a second active of its vbucket, so don't let clients in.
+		// The node failed or restarted while its copies were being examined, so the repair has
+		// ignored them. One of them may be a second active of its vbucket, so don't let clients in.
 		return err
 	}
 	if len(undecided) > 0 {

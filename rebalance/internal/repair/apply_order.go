@@ -17,9 +17,9 @@ import (
 // clients. So each node first promotes its copies, in all buckets, and only then sets the
 // topologies.
 
-// promotionTimeout is how long a failover waits for a node to promote its copies in other buckets,
-// before it sets the topologies of this bucket's actives on that node. It is short, because durable
-// writes may be waiting for those topologies.
+// promotionTimeout limits how long a failover delays a node's topology updates for one bucket in
+// favour of the more urgent promotions in other buckets. It is short, because durable writes may be
+// waiting for those topologies.
 const promotionTimeout = time.Second
 
 // pendingPromotions knows on which nodes the running failovers of all buckets have yet to promote
@@ -60,11 +60,11 @@ func (p *pendingPromotions) await(ctx context.Context, node string) {
 	}
 }
 
-// applyInOrder sets the states and topologies of a node's copies. State changes, such as
-// promotions, are the more urgent, so they go before the changes that only set a topology.
+// applyInOrder sets the states and topologies of a node's copies of one bucket. State changes, such
+// as promotions, go first, because clients can't use a vbucket until it has an active.
 //
-// In a failover, the two kinds are sent as separate commands. Between them, applyInOrder waits for
-// the node to promote its copies in the other buckets too.
+// For the same reason, a failover also holds the topologies back until the node has made its
+// promotions in all other buckets.
 func (p *phases) applyInOrder(ctx context.Context, node string, c workercmd.ApplyStates) error {
 	var states, topologies []workercmd.CopyState
 	for _, s := range c.States {
@@ -82,8 +82,8 @@ func (p *phases) applyInOrder(ctx context.Context, node string, c workercmd.Appl
 	err := p.send(ctx, p.Limits.Apply, node, workercmd.ApplyStates{Token: c.Token, Retain: c.Retain, States: states})
 	p.promoting.remove(p.bucket, node)
 	if errors.As(err, new(*dcp.ApplyError)) {
-		// The first command has failed for some vbuckets only. React as the worker does to a
-		// partial failure within one command: still set the topologies, but delete no copy.
+		// Only some of the state changes have failed. Still set the topologies, but delete no copy.
+		// The worker would do the same if it had received everything in one command.
 		c.Delete = nil
 	} else if err != nil {
 		return err

@@ -18,7 +18,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/verify"
 )
 
-// Access provides the operations that a manager needs from a node's engine besides commands.
+// Access lets a manager check users' credentials against a node's engine, and read documents from
+// that engine.
 type Access interface {
 	// Login checks a client's user name and password and, unless bucket is empty, whether the user
 	// may read the bucket. It fails with mgmt.ErrUnknownUser, mgmt.ErrNoAccess, or another error if

@@ -11,11 +11,11 @@ import (
 )
 
 // compactionStall is how long the agent lets a compaction run without progress. The agent needs its
-// own timeout, because a manager can't cancel a request that changes something.
+// own timeout, because the compaction keeps running when the manager stops waiting for it.
 //
-// It must be shorter than the manager's timeout. The agent can only see the progress of the bucket
-// as a whole. If the manager gave up first and moved on to the next file, that compaction would
-// look like progress, and the hanging one would never time out.
+// It must be shorter than the manager's timeout, after which the manager starts compacting the next
+// file. The agent only sees the progress of the whole bucket, so progress on the next file would
+// hide the stall for good.
 const compactionStall = 29 * time.Minute
 
 // compaction returns the handler for [enginecmd.Compact]. It wraps the given function, which does

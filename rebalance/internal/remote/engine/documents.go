@@ -21,7 +21,8 @@ const (
 	noMorePages = 0
 )
 
-// reader reads a copy for a manager, page by page.
+// reader reads the documents of a vbucket copy for a manager, which fetches them one [page] at a
+// time.
 type reader struct {
 	next func() (verify.Document, error, bool)
 	end  func()

@@ -27,10 +27,11 @@ type Caller func(ctx context.Context, node, request, bucket string, args, answer
 
 // Handler handles one kind of request at the agent.
 type Handler struct {
-	// Changes marks a request that only the leading manager may send. The context of such a request
-	// ends when that manager's session ends or another manager takes over. It doesn't end when the
-	// connection closes, because the manager may send the same request again, and must then get the
-	// same answer. If Changes is false, the context also ends when the connection closes.
+	// If Changes is true, only the leading manager may send the request. A closed connection
+	// doesn't cancel such a request, because the manager will resend it to learn the outcome. Its
+	// context ends when the manager's session ends or another manager takes over.
+	//
+	// Any other request is also cancelled when its connection closes.
 	Changes bool
 	// Do executes the request, and returns the answer, which is sent as JSON. An error is encoded
 	// in such a way that the manager gets an error of the same type.
@@ -112,8 +113,8 @@ func (e *Engine) Close() error {
 	return nil
 }
 
-// begin returns the context of a request, which also ends with Close. done must be called when the
-// request ends.
+// begin registers a request, and returns a context for it. That context is derived from ctx, and is
+// cancelled when the Engine is closed. The caller must call done when the request ends.
 func (e *Engine) begin(ctx context.Context) (within context.Context, done func(), err error) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
@@ -134,13 +135,13 @@ func (e *Engine) begin(ctx context.Context) (within context.Context, done func()
 // set no timeout.
 const maxTimeout = time.Hour
 
-// Do runs the given function with a pooled connection to the engine, and returns its result. All
-// such functions share a lock for publishing maps, so that concurrent requests can't replace a
-// newer map with an older one.
+// Do runs the given function with a pooled connection to the engine, and returns its result.
 func (e *Engine) Do(
 	ctx context.Context, bucket string, exclusive bool, do func(ctx context.Context, at enginecmd.Engine) (any, error),
 ) (answer any, err error) {
 	err = e.connections.Do(ctx, bucket, exclusive, func(ctx context.Context, at enginecmd.Engine) (err error) {
+		// Commands that publish a map all take the same lock, so that concurrent requests can't
+		// replace a newer map with an older one.
 		at.Publishing, at.Meter = &e.publishing, e.Meter
 		answer, err = do(ctx, at)
 		return err

@@ -99,8 +99,8 @@ func (e *Engine) connect(ctx context.Context, bucket string, _ Question) (any, e
 	return e.watched.Put(watchedConn{conn, lost})
 }
 
-// awaitDisconnect returns true when a connection has broken, and false if the manager
-// should ask again.
+// awaitDisconnect handles a manager's long poll on a watched connection to the engine. It returns
+// true once that connection has broken, or false if the poll ends first and has to be repeated.
 func (e *Engine) awaitDisconnect(ctx context.Context, _ string, q Question) (any, error) {
 	w, done, found := e.watched.Use(q.Connection)
 	if !found {

@@ -54,7 +54,7 @@ func (p *page) add(d verify.Document, packs bool) {
 	p.Packed = append(p.Packed, d.Key...)
 }
 
-// documents returns the page's documents, in whichever form they have come.
+// documents decodes the page's documents, from either the field Documents or the field Packed.
 func (p *page) documents() ([]verify.Document, error) {
 	all := make([]verify.Document, 0, pageSize)
 	for _, d := range p.Documents {

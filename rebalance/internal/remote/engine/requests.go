@@ -38,8 +38,8 @@ func (o publishOrder) Detach() (rest any, config []byte) {
 	return o, config
 }
 
-// publish returns the handler for a [publishOrder] whose map has arrived separately, as raw bytes
-// after the JSON. It is given those bytes.
+// publish returns the handler for a [publishOrder] whose map was sent as raw bytes after the
+// request's JSON. The argument holds those bytes.
 func (e *Engine) publish(config []byte) Handler {
 	return Handle(e, true, func(ctx context.Context, bucket string, o order[enginecmd.Publish]) (any, error) {
 		o.Command.Config = config
@@ -82,5 +82,6 @@ func LimitOf(ctx context.Context) int64 {
 	return max(1, (left - min(left/10, answerMargin)).Milliseconds())
 }
 
-// answerMargin is the maximum time reserved for the agent's answer to reach the manager.
+// answerMargin is the most that [LimitOf] deducts from a request's timeout, to leave time for the
+// agent's answer to reach the manager.
 const answerMargin = 500 * time.Millisecond

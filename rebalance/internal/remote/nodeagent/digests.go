@@ -16,9 +16,8 @@ import (
 // and sending such a reply twice. The agent adds a digest to the reply, the manager includes that
 // digest in its next request, and the agent leaves out the value if it still matches.
 
-// minDigested is the minimum size, in bytes, of a reply for which the agent computes a digest, so
-// that it needn't send the same value again. The state of a bucket's copies gets a digest at any
-// size if it is encoded by [wire.Pack].
+// minDigested is the size, in bytes, from which the agent adds a digest to any reply. The manager
+// quotes the digest in its next request, and the agent leaves out the value if it is unchanged.
 const minDigested = 4 << 10
 
 func digest(value []byte) string {

@@ -27,7 +27,8 @@ const (
 	maxBodies = 2 * maxBody
 	// bodyTimeout is how long a request may take to arrive.
 	bodyTimeout = 30 * time.Second
-	// maxID limits the length of a request's IDs, which are kept in memory.
+	// maxID limits the combined length of the request ID, manager ID and cluster ID in a request,
+	// because the agent keeps these IDs in memory.
 	maxID = 256
 )
 
@@ -69,7 +70,8 @@ func (s *server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	_, _ = w.Write(answer) // if it fails, the manager asks again
 }
 
-// read returns a request, or an HTTP status and the reason.
+// read reads and decodes a request. If that fails, it returns an error and the HTTP status to
+// respond with.
 func (s *server) read(ctx context.Context, w http.ResponseWriter, r *http.Request) (*wire.Request, int, error) {
 	size := r.ContentLength
 	switch {
@@ -98,8 +100,8 @@ func (s *server) read(ctx context.Context, w http.ResponseWriter, r *http.Reques
 }
 
 // decode parses a request from JSON. The second argument supplies defaults for the fields that the
-// JSON omits. That is how the requests within an exchange inherit the sender and session of the
-// exchange itself.
+// JSON omits. That is how the requests nested in a [wire.ExchangeRequest] inherit its sender and
+// session.
 func decode(text []byte, sender wire.Order) (order wire.Order, err error) {
 	order = sender
 	if err = json.Unmarshal(text, &order); err == nil && len(order.ID)+len(order.Manager)+len(order.Cluster) > maxID {
@@ -300,9 +302,9 @@ func (s *server) order(name string, r *wire.Request, w work, arrived time.Time) 
 	return one, nil
 }
 
-// end stores the reply to a request that changes something. If the request was dropped because its
-// session ended, the given result is ignored. The reply is then the same error that the request
-// would have got if it had arrived after the session.
+// end completes a request that changes something, and saves the reply in s.orders in case the
+// manager resends the request. If the request was dropped because its session ended, the reply is
+// the error that a new request in that session would get.
 func (s *server) end(one *order, r *wire.Request, value any, err error, dropped bool) {
 	if dropped {
 		s.mu.Lock()
@@ -332,8 +334,7 @@ func (s *server) runRecovering(ctx context.Context, f func(context.Context) (any
 	return f(ctx)
 }
 
-// encode returns an answer as JSON, including the number of the last event that
-// preceded the answer.
+// encode returns the JSON of the [wire.Answer] for a request's result.
 func (s *server) encode(value any, err error) []byte { return s.text(s.result(value, err)) }
 
 func (s *server) result(value any, err error) wire.Answer {
@@ -361,7 +362,7 @@ const (
 	// keepaliveInterval is the time without events after which a keepalive is sent, to notice when
 	// the reader is gone.
 	keepaliveInterval = 10 * time.Second
-	// writeTimeout is the timeout for writing to a reader.
+	// writeTimeout is the timeout for writing to a manager's event stream.
 	writeTimeout = 30 * time.Second
 )
 

@@ -55,21 +55,21 @@ func (n *nodes) find(node string) (endpoint kv.Endpoint, ok bool) {
 
 // loadGuard keeps an agent that may have been replaced from interfering with its successor.
 //
-// A manager can move a node to a new engine with a new agent. If the old agent keeps running, the
-// engine address that it knows may now lead to the new engine, whose replications it would disrupt.
-// So an agent without a manager opens no replications if its engine has restarted or been replaced
-// since it last had one.
+// An operator can replace a node's engine and agent. If the new engine reuses the address, and the
+// old agent keeps running, that agent would disrupt the new engine's replications. So after an
+// agent has lost its manager, it opens no replications to an engine that has restarted or been
+// replaced since.
 //
-// An agent that has a manager is safe, because a manager only moves a node after the old agent's
+// An agent that has a manager is safe, because a manager only replaces an agent after that agent's
 // session has expired.
 type loadGuard struct {
 	nodes     *nodes
 	hasLeader func() bool
 
 	mu sync.Mutex
-	// An engine gives a bucket a new ID each time it loads the bucket, so a change of that ID
-	// reveals a restart or a different engine. g.known is the last ID that the agent saw on its own
-	// engine while it had a manager. g.unknown is true if the engine now reports a different one.
+	// An engine gives a bucket a new ID each time it loads the bucket, so a new ID reveals a
+	// restart or a different engine. The field known is the last ID that the agent saw on its own
+	// engine while connected to a manager. The field unknown is true if the current ID differs.
 	known   string
 	unknown bool
 }
@@ -77,8 +77,9 @@ type loadGuard struct {
 var errUnknownLoad = fmt.Errorf("the engine has restarted or been replaced while this agent had no manager: %w",
 	mcbp.StatusTemporaryFailure)
 
-// find returns the endpoint of a node's engine, for the replications of one bucket. It adds a hook
-// that refuses DCP connections while this agent may have been replaced: see [loadGuard].
+// find returns the endpoint of a node's engine, for the replications of one bucket. The endpoint
+// refuses DCP connections if this agent has no manager, and its own engine has restarted or been
+// replaced since it lost the manager: see [loadGuard].
 func (g *loadGuard) find(node string) (kv.Endpoint, bool) {
 	endpoint, ok := g.nodes.find(node)
 	endpoint.BeforeDCP = func(load string) error {

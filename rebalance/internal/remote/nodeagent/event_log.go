@@ -20,8 +20,7 @@ type eventLog struct {
 	// only one line.
 	size, max int
 	// The channel more wakes up the goroutines that stream events to managers. It is closed and
-	// replaced when there are new events, or when they have to check whether their manager is still
-	// the leader.
+	// replaced when there are new events, and when the leading manager may have changed.
 	more chan struct{}
 	// unflushed is the number of events that have been added since the readers were last woken up.
 	unflushed int
@@ -36,9 +35,9 @@ const eventsAtOnce = 256
 
 func newEventLog() *eventLog { return &eventLog{max: maxEventBytes, more: make(chan struct{})} }
 
-// add appends an event with the next number. It does not block. Events about the states of copies
-// are frequent and not urgent, so they are held back until the command that caused them is
-// answered.
+// add appends an event with the next number, and wakes up the goroutines that stream events to
+// managers. It does not block. Events about the states of copies are frequent and not urgent, so
+// for those the wake-up is left to [eventLog.flush].
 func (l *eventLog) add(e wire.Event) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

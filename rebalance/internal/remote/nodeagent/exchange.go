@@ -15,8 +15,8 @@ import (
 )
 
 const (
-	// maxOrder is the maximum size of an order in an exchange, where other orders have to wait
-	// behind it.
+	// maxOrder is the maximum size of one request nested in a [wire.ExchangeRequest]. It is small,
+	// because the other requests on that stream have to wait behind it.
 	maxOrder = 64 << 10
 	// ordersAtOnce is how many requests in an exchange may be unanswered at a time. At that limit,
 	// the agent stops reading until it has answered one. The value limits their memory to maxBodies
@@ -70,9 +70,9 @@ func (s *server) exchange(ctx context.Context, w http.ResponseWriter, r *http.Re
 	_ = orders.Wait() // the manager repeats orders without an answer
 }
 
-// outbox batches the agent's replies in an exchange, the stream over which a manager sends its
-// small requests. Several replies then go out in one write. That helps in the other direction too:
-// vbucket moves that get their replies together also send their next requests together.
+// outbox batches the agent's replies on the stream of a [wire.ExchangeRequest], so that several go
+// out in one write. A manager that gets replies together also tends to send its next requests
+// together.
 //
 // The zero value is an outbox that always stays empty.
 type outbox struct {
@@ -81,7 +81,7 @@ type outbox struct {
 	due chan struct{}
 
 	mu sync.Mutex
-	// open counts the orders without an answer.
+	// open counts the requests that have not been answered yet.
 	open int
 	// timer signals the channel due once the first queued reply has waited for [linger]. It is nil
 	// if no reply is queued.
@@ -99,9 +99,8 @@ func (o *outbox) expect() {
 	o.open++
 }
 
-// add queues the answer to an order. The queued answers are sent at once if this one is urgent, or
-// if no other order is waiting for its answer. Otherwise they wait for further answers, for at most
-// [linger].
+// add queues the answer to a request. The queue is sent at once if this answer is urgent, or if all
+// requests have now been answered. Otherwise it waits for further answers, for at most [linger].
 func (o *outbox) add(ctx context.Context, answer []byte, urgent bool) {
 	select {
 	case o.answers <- answer:

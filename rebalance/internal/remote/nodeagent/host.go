@@ -56,8 +56,8 @@ type Options struct {
 	Dialer *resolve.Dialer
 	// Certificate means that engines may authenticate us by our client certificate.
 	Certificate bool
-	// Listen is the address for managers, unless there is a Listener. Peers returns the TLS
-	// configuration for their connections; nil means no TLS.
+	// Listen is the address on which the agent accepts connections from managers. It is ignored if
+	// Listener is set. Peers returns the TLS configuration for those connections; nil means no TLS.
 	Listen   string
 	Listener net.Listener
 	Peers    func() (*tls.Config, error)
@@ -443,9 +443,8 @@ func (h *Host) reportStopping(ctx context.Context) {
 	}
 	ctx, cancel := context.WithTimeout(ctx, stoppingTimeout)
 	defer cancel()
-	// Wait until two health checks have been told that the engine is stopping. The first answer may
-	// get lost on its way, but a manager that sends a second check has received the answer to the
-	// first.
+	// Wait until the agent has reported the stop in its answers to two health checks. Sending one
+	// answer doesn't prove that it has arrived, but the manager's next check does.
 	for range 2 {
 		select {
 		case <-h.reportedStopping:

@@ -16,10 +16,11 @@ type leader struct {
 	Term    wire.Term `json:"term,omitzero"`
 	Manager string    `json:"manager,omitempty"`
 	// Left lists the clusters that the node belonged to before another cluster took it over, as
-	// abbreviated UUIDs separated by spaces.
+	// abbreviated UUIDs separated by spaces. It lets the agent tell their managers that the node
+	// has left. Agents before 0.7 drop this field.
 	//
-	// It has to be a list, because a recovery changes the cluster's UUID once for each bucket, and
-	// to the agent each new UUID is a different cluster. Agents before 0.7 drop this field.
+	// One entry wouldn't be enough, because a recovery can change the cluster's UUID several times
+	// in a row.
 	Left string `json:"left,omitempty"`
 }
 

@@ -14,7 +14,8 @@ type orders struct {
 	byID map[orderID]*order
 	// running is the number of orders without an answer.
 	running int
-	// answered has the orders with an answer, oldest first. size is the memory that they take.
+	// answered holds the requests that have been answered, oldest first. size is the memory that
+	// they take.
 	answered []*order
 	size     int
 }
@@ -31,10 +32,11 @@ type order struct {
 }
 
 const (
-	// answerLifetime is how long an answer is kept. Managers repeat requests for 30 s.
+	// answerLifetime is how long an answer is kept in case the manager resends its request.
+	// Managers keep resending for 30 s.
 	answerLifetime = time.Minute
-	// maxOrders is the maximum number of running orders, maxAnswers the maximum size of all stored
-	// answers in bytes.
+	// maxOrders is the maximum number of requests in progress. maxAnswers is the maximum total
+	// size, in bytes, of the answers that are kept for resent requests.
 	maxOrders  = 1 << 14
 	maxAnswers = 16 << 20
 	// orderOverhead is roughly the memory that an order takes besides its answer.
@@ -43,7 +45,8 @@ const (
 
 func newOrders() orders { return orders{byID: map[orderID]*order{}} }
 
-// find returns the order with the given id, or nil. Requests without an ID are not stored.
+// find returns the record of the request with the given ID, or nil. Requests without an ID are not
+// recorded.
 func (o *orders) find(id orderID) *order { return o.byID[id] }
 
 // begin adds a new order.

@@ -69,7 +69,8 @@ func (s *server) record(l leader) *wire.Unrecorded {
 	return &wire.Unrecorded{Reason: err.Error()}
 }
 
-// recordAgain retries storing the leader if an earlier attempt has failed.
+// recordAgain writes the leading manager's ID and term to the [stateFile], if an earlier attempt to
+// do so has failed.
 func (s *server) recordAgain(ctx context.Context) {
 	if s.unrecorded.Load() == nil {
 		return
@@ -80,7 +81,7 @@ func (s *server) recordAgain(ctx context.Context) {
 	}
 }
 
-// refusal is a refused manager and the reason.
+// refusal records that the agent has denied a manager a session, and why.
 type refusal struct{ manager, reason string }
 
 // lockLeader waits for exclusive access to change the leader.
@@ -96,9 +97,8 @@ func (s *server) lockLeader(ctx context.Context) (done func(), err error) {
 // begin opens a session for the given manager.
 //
 // If the manager's previous session is still valid, its running requests continue, and the new
-// session inherits that session's expiry time as an upper limit. The reason is that the reply to
-// this hello may get lost. The manager wouldn't know of the new session then, and would still count
-// on the expiry time from its last successful heartbeat.
+// session expires no later than the previous one would have. The manager may never get the reply
+// that announces the new session, and would go on relying on the old expiry time.
 func (s *server) begin(next leader, unrecorded *wire.Unrecorded, arrived time.Time, lease time.Duration) (session string, err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

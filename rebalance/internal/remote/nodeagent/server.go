@@ -42,8 +42,8 @@ type serverOptions struct {
 	Returned  func(node string)
 	// Requests are handlers for further requests, by name.
 	Requests map[string]engine.Handler
-	// State is the path of the file that stores which manager leads; empty for none. Only one
-	// server can have it open.
+	// State is the path of the file that records which manager leads. If it is empty, that record
+	// is only kept in memory. Only one agent can have the file open at a time.
 	State  string
 	Errors *errdata.Codecs
 	// Stops relays the node's requests for a handover before it stops. The server tells it when the
@@ -64,7 +64,8 @@ type serverOptions struct {
 type server struct {
 	serverOptions
 	requests map[string]engine.Handler
-	// started is the zero point of the clock in answers to managers.
+	// started is when the server started. The agent and its managers express times as milliseconds
+	// since then: see [server.clockMS].
 	started     time.Time
 	file        *stateFile
 	events      *eventLog
@@ -83,9 +84,9 @@ type server struct {
 	// refused remembers the last manager that was denied a session, and the reason, so that its
 	// retries aren't logged again. Only access it while holding s.changing.
 	refused refusal
-	// unrecorded is the error returned for all changes while the current leader is not recorded on
-	// disk. Changes are refused because, if the agent restarted in that state, it would obey the
-	// previous leader again.
+	// The error in unrecorded is set if the agent has failed to write the current leader to its
+	// state file. The agent returns it for all requests that change something, because after a
+	// restart it would obey the previous leader again.
 	unrecorded atomic.Pointer[wire.Unrecorded]
 
 	mu         sync.Mutex

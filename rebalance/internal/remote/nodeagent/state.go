@@ -140,7 +140,8 @@ func CheckState(path, node string) error {
 	return nil
 }
 
-// read loads the newest intact slot.
+// read parses the content of the state file. The file holds two versions of the state, each a
+// [slot], and read loads the newest one that is intact.
 func (s *stateFile) read(text []byte) error {
 	found := false
 	for i := range 2 {

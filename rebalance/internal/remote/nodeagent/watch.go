@@ -9,9 +9,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/health"
 )
 
-// newWatch returns a health monitor for the nodes that this node replicates from. It is only active
-// while the agent has no manager, because a manager reports unresponsive nodes itself. If nobody
-// did that, the connections to a frozen or unreachable node would look alive for minutes.
+// newWatch returns a health monitor that detects when a node that this node replicates from stops
+// responding. Without it, the connections to such a node would look alive for minutes. The monitor
+// is idle while the agent has a manager, because a manager reports unresponsive nodes itself.
 func (h *Host) newWatch() *health.Monitor {
 	return health.New(health.Options{
 		Nodes: func() []string {

@@ -1,5 +1,6 @@
-// Package released lets an agent serve managers of release 0.2. Those managers don't send the
-// commands of package enginecmd. They send single requests for the KV engine instead.
+// Package released provides the requests that an agent needs in order to serve managers of release
+// 0.2. Those managers predate package enginecmd, and have their own request for each operation on
+// the KV engine.
 package released
 
 import (
@@ -51,7 +52,8 @@ func Requests(e *engine.Engine) map[string]engine.Handler {
 	return all
 }
 
-// request is a kind of request that needs only one connection to the engine.
+// request describes how to handle one type of request. Its function runs on a single connection to
+// the engine.
 type request struct {
 	changes bool
 	do      func(ctx context.Context, at enginecmd.Engine, q question) (any, error)

@@ -16,7 +16,8 @@ import (
 	"github.com/shearpin/shearpin/actors/task"
 )
 
-// URL is the address of a request, such as hello, for a client from [Client].
+// URL returns the URL of the agent request with the given name, such as "hello". The host name is a
+// placeholder, so the URL only works with an HTTP client that [Client] has returned.
 func URL(request string) string { return "http://agent/v1/" + request }
 
 // Client returns a client for the agent of a node. The client uses a single connection, which dial
@@ -238,8 +239,9 @@ func withLikelyCause(err error) error {
 	return err
 }
 
-// alertTimeout is how long to wait for a message that the other end sent before it closed the
-// connection. It is short, because the message has either arrived already or been lost.
+// alertTimeout limits the read that follows a failed write. That read looks for a TLS alert that
+// says why the other end has closed the connection. The timeout is short, because any alert is
+// already in the receive buffer.
 const alertTimeout = 100 * time.Millisecond
 
 // refusalWatcher wraps a TLS connection to an agent, to notice when the agent rejects our

@@ -26,8 +26,8 @@ const (
 	pingTimeout = 3 * time.Second
 )
 
-// maxStreams is the maximum number of concurrent requests on a connection: each waiting
-// move holds one.
+// maxStreams is the maximum number of concurrent requests on a connection. It is high, because
+// every vbucket move in progress may have a long-running request open.
 const maxStreams = 4096
 
 // maxConns is the maximum number of connections to an agent. A manager needs only a few.

@@ -40,7 +40,8 @@ type Event struct {
 // when a node is lost, hundreds of replications crash at once.
 const maxFlight = 48
 
-// Process is a change in one of the agent's supervisors.
+// Process is the wire form of a [supervisor.Event] in the agent, such as the start, exit or restart
+// of a supervised process.
 type Process struct {
 	Kind       supervisor.EventKind `json:"kind"`
 	Supervisor string               `json:"supervisor"`

@@ -21,13 +21,15 @@ type Record struct {
 	// Status.Links, or nil if that link has none.
 	Status dcp.Status      `json:"status"`
 	Errors []*errdata.Data `json:"errors,omitempty"`
-	// Flights has the flight recorder of each of Status.Links.
+	// Flights holds the latest control frames and state changes of each replication connection, in
+	// the same order as Status.Links.
 	Flights [][]dcp.FlightEvent `json:"flights,omitempty"`
 	// Error is the reason why the other fields are missing.
 	Error *errdata.Data `json:"error,omitempty"`
 }
 
-// EncodeRecord returns a bucket's status as plain data. err is why it may be incomplete.
+// EncodeRecord converts a bucket's replication status to a [Record], which can be sent as JSON. If
+// the status could not be read, the caller passes the error, which is stored in the record.
 func EncodeRecord(bucket string, status dcp.Status, flights [][]dcp.FlightEvent, err error, errs *errdata.Codecs) Record {
 	r := Record{Bucket: bucket, Status: status, Flights: flights, Error: errs.Encode(err)}
 	r.Status.Links = slices.Clone(status.Links)

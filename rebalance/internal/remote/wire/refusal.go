@@ -24,8 +24,9 @@ type (
 	AgentRestarted struct{ Node, Was, Is string }
 	// NoSession means that the session has ended.
 	NoSession struct{ Session string }
-	// Unrecorded means that the agent can't store the manager's term. It has dropped the commands
-	// of earlier managers, and only answers queries.
+	// Unrecorded means that the agent can't write the manager's term to disk. The agent has still
+	// stopped obeying earlier managers, but it only answers this manager's queries, and refuses all
+	// changes.
 	Unrecorded struct{ Reason string }
 	// TooLate means that the request could not start in time. It was not executed.
 	TooLate struct{ Request string }

@@ -53,8 +53,8 @@ type Request struct {
 // never occurs in JSON.
 const AttachmentMark = 0
 
-// Detachable is implemented by request arguments that contain a large payload, which the agent only
-// forwards to its engine. Detach separates that payload from the rest of the arguments.
+// Detachable is implemented by request arguments that contain a large payload, which the agent
+// passes on to its engine unchanged. Detach separates that payload from the rest of the arguments.
 //
 // If the agent has [AttachmentsFeature], the manager sends the payload as raw bytes after the
 // request's JSON. So the manager needn't encode the payload, and the agent needn't parse it.
@@ -62,8 +62,8 @@ type Detachable interface {
 	Detach() (rest any, attachment []byte)
 }
 
-// Order is a request within an [ExchangeRequest]. It inherits the sender and session
-// from that request.
+// Order is one of the many requests that a manager sends over the long-lived HTTP stream of an
+// [ExchangeRequest]. It inherits the sender and session from the request that opened the stream.
 type Order struct {
 	Name string `json:"name"`
 	Request
@@ -75,7 +75,8 @@ type Next struct {
 	Args json.RawMessage `json:"args,omitempty"`
 }
 
-// NextID returns the ID of the [Next] of a request.
+// NextID returns the ID of the follow-up command ([Next]) that is sent along with the request with
+// the given ID.
 func NextID(id string) string { return id + "+" }
 
 // Answer is the body of every answer.
@@ -91,10 +92,12 @@ type Answer struct {
 	// Event is the number of the last [Event] that the agent had emitted when it answered. To keep
 	// the order, the manager must pass on all events up to that one before it passes on the answer.
 	Event uint64 `json:"event,omitempty"`
-	// Carried is the move traffic, as in [Report]. Managers rate-limit this traffic, so they need
-	// the figure more often than once per heartbeat.
+	// Carried is the number of bytes that vbucket moves have replicated to this node since the
+	// agent started, as in [Report]. Managers rate-limit this traffic, so they need the figure more
+	// often than once per heartbeat.
 	Carried uint64 `json:"carried,omitempty"`
-	// Next is the answer to [Request].Next, if it has arrived.
+	// Next is the answer to the follow-up command that was sent along with the request, in
+	// [Request].Next. It is nil unless that answer has arrived together with this one.
 	Next *Answer `json:"-"`
 }
 
@@ -195,7 +198,8 @@ type Probed struct {
 	Gone bool `json:"gone"`
 }
 
-// Hello opens a session. A manager may only send it while it leads.
+// Hello is the request with which a manager opens a session with an agent. Only the cluster's
+// leading manager may send it.
 type Hello struct {
 	// Node is the name of the node whose agent the manager expects.
 	Node string `json:"node"`
