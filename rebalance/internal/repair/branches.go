@@ -10,14 +10,12 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
-// beginBranches leaves a marker in the files of each node that has restarted after a clean stop,
-// before the node serves clients again. The marker is a new entry (a branch) in the failover log of
-// one of the node's actives.
+// beginBranches adds a failover log entry (a branch) to one active of each node that has restarted
+// after a clean stop. It runs before the node serves clients again.
 //
-// At the node's next restart, the marker proves that its files are the latest ones. Without it, a
-// node that got no writes in between would come back with exactly the same data and logs as this
-// time, just as if somebody had put its earlier files back. Its copies would then have to be
-// compared with the other nodes' copies before they could be trusted: see insync/unchanged.go.
+// The entry makes the node's files differ from their older versions, even if no client writes. At
+// the next restart, the manager can therefore tell that nobody has restored older files: see
+// insync/unchanged.go.
 func (p *phases) beginBranches(ctx context.Context) {
 	chosen := map[string]uint16{}
 	for _, d := range p.decisions {
@@ -31,13 +29,11 @@ func (p *phases) beginBranches(ctx context.Context) {
 	maps.Copy(p.broken, failed)
 }
 
-// mayBranch reports whether a decision's active is a suitable copy for [phases.beginBranches] to
-// add a failover log entry to. It is if all of these are true:
-//   - The active's node has restarted, and still needs such an entry.
-//   - The vbucket needs no repair.
-//   - All of the active's changes are in complete snapshots on disk. The engine starts the new
-//     entry at the end of the last such snapshot, so replicas with later changes would be rolled
-//     back.
+// mayBranch reports whether [phases.beginBranches] may add its failover log entry to the active
+// that a [Decision] has chosen.
+//
+// All of the active's changes must be in complete snapshots on disk. The engine starts the new
+// entry at the end of the last such snapshot, so replicas with later changes would be rolled back.
 func (p *phases) mayBranch(d Decision) bool {
 	node := d.Chain.Active()
 	answer := p.answers[node]

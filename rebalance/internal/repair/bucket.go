@@ -23,11 +23,11 @@ type Options struct {
 	// OnlyIfNeeded makes the run first check whether there is anything to repair. If there isn't,
 	// the run takes no epoch, and changes neither the map nor any copy.
 	OnlyIfNeeded bool
-	// AwaitStart, if set, is called before the run takes an epoch. It may block, to stagger the
-	// repairs of several buckets.
+	// AwaitStart, if set, is called just before the repair begins its work. It may block, to
+	// stagger the repairs of several buckets.
 	AwaitStart func()
-	// Discard lists nodes whose copies may be deleted even if they have data that the active lacks.
-	// That data is saved first.
+	// Discard lists nodes whose copies the repair may delete even if they have data that the active
+	// lacks. The repair first saves that data to files.
 	Discard []string
 	// MustSave applies when a copy on a node in Discard has data that the active lacks, but the
 	// node isn't set up for saving that data. If MustSave is true, the copy is kept and the run
@@ -215,17 +215,17 @@ func (r *run) round(ctx context.Context, first bool) (again bool) {
 	again = again || p.awaitedAdmission()
 	p.exclude(ctx)
 	if first && again && len(p.broken) == 0 {
-		// Another round is needed, and clients may be waiting for it. Opening streams now could
-		// delay it if a connection hangs, so let that round open them.
+		// The repair has to poll and decide again, and some vbuckets may be unavailable until it
+		// has. Opening a stream can hang, so leave the streams for that second pass.
 		return true
 	}
 	problems := len(r.result.Problems)
 	refused := p.openStreams(ctx)
 	again = again || (p.streamsToExcluded() && len(r.result.Problems) == problems && !r.reinstating)
 	r.reinstating = r.reinstating || (p.streamsToExcluded() && !refused)
-	// If a phase has failed on some node, the run normally makes no further round. But it does if a
-	// stream was refused because it needs a rollback. Such a stream never involves the failed node,
-	// so the next round can still open it.
+	// Don't repeat the repair if a step has failed on some node, except to retry a stream that
+	// needs a rollback. That retry can still succeed, because the vbuckets of the failed node were
+	// skipped when the streams were opened.
 	return refused || (again && len(p.broken) == 0)
 }
 
@@ -266,10 +266,10 @@ func (p *poll) divergence(d Decision, nodes []string) (all cluster.Divergence) {
 //   - The markers that were stored while the changes of diverged copies were being saved (see
 //     [diverged.Mark]). Those copies have now been deleted.
 func (r *run) end(ctx context.Context) {
-	// If the run has changed any states, or enabled client traffic on a node, poll once more to
-	// update the tracker of in-sync copies. The tracker must see the new actives, or it would later
-	// mistake a clean stop of their engine for a crash. It must also see any replica that has no
-	// stream, because that replica falls behind as soon as clients write.
+	// Poll again, so that the [insync.Tracker] sees the effects of the repair:
+	//   - The new actives. The tracker recognises a clean stop by unchanged failover logs, so
+	//     outdated information would make such a stop look like a crash.
+	//   - Any replica without a stream, which falls behind as soon as clients write.
 	r.confirm(ctx, r.ready, r.Limits.Query, r.result.States > 0 || r.admitted)
 	r.release(ctx)
 	repaired := len(r.result.Problems) == 0 && len(r.result.Held) == 0
@@ -303,9 +303,9 @@ func (r *Repairer) Resume(ctx context.Context, bucket string) Result {
 func (p *poll) resume(ctx context.Context) {
 	sound := slices.DeleteFunc(p.decideAll(ctx), p.needsRepair)
 	if p.check(p.track(ctx, p.doc, func(t *insync.Tracker) {
-		// The streams that are about to be opened let the replicas confirm durable writes again, so
-		// record that first. The tracker may believe otherwise: an interrupted failover can record
-		// that a replica is out of its active's topology, without ever changing that topology.
+		// An interrupted failover may have recorded that a replica confirms no durable writes,
+		// although the replica is still in its active's topology. The replica will confirm them as
+		// soon as it has a stream, so correct the record before opening any.
 		for _, d := range sound {
 			t.Reinstate(d.VB, p.answers[d.Chain.Active()].Copies[d.VB].Topology)
 		}

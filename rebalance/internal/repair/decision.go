@@ -39,11 +39,11 @@ type Decision struct {
 	// wrote after a restart, before client traffic was enabled.
 	Discarded []string
 	// Stale lists the nodes whose copies can't safely catch up, and must be rebuilt from scratch:
-	// see decision_stale.go. Who deletes such a copy depends on its node:
-	//   - If the node is a replica in Chain, one of the Actions deletes the copy once the active
-	//     serves clients. Until then the copy gets no stream.
-	//   - Otherwise the node is joining the bucket (see [Case].Reserved). The move that would have
-	//     reused the copy deletes it.
+	// see decision_stale.go.
+	//
+	// A stale replica in Chain gets no stream, and Actions deletes it once the active serves
+	// clients. A stale copy on a joining node ([Case].Reserved) is left for the rebalance to
+	// delete.
 	Stale []string
 }
 
@@ -114,7 +114,8 @@ func (v *view) decide(unfenced []string) (Decision, *Hold) {
 	return v.decideAnswered()
 }
 
-// decideAnswered decides once all servers that matter have answered.
+// decideAnswered returns the vbucket's [Decision]. The caller must already have checked that no
+// required answer from a server is missing.
 func (v *view) decideAnswered() (Decision, *Hold) {
 	switch actives := v.inState(mcbp.VBucketActive); len(actives) {
 	case 0:
@@ -169,18 +170,9 @@ func (v *view) decideNoActive() (Decision, *Hold) {
 }
 
 // decideWithoutData decides on a vbucket that has no active, and no data on any node of its current
-// or fast-forward chain. The caller passes the other servers that do have data. The first matching
-// case applies:
-//   - A node has returned from a planned stop (a handover), and its old copy has all the data of
-//     those servers. That copy becomes the active, since it is better than an empty one.
-//   - Some server outside the chains has data. The vbucket is left unchanged, because the age of
-//     their data is unknown.
-//   - The chain is empty. The vbucket is left unchanged.
-//   - The active's copy has vanished, a node is still away after a handover, and the chain has an
-//     empty slot, which may have been that node's. The node may return with a copy, so the whole
-//     chain is emptied to wait for it. Nothing then recreates the vbucket without an operator's
-//     consent.
-//   - Otherwise an empty active is created on the node that the map names.
+// or fast-forward chain. The caller passes the other servers that do have data.
+//
+// As a last resort, it creates an empty active on the node that the map names.
 func (v *view) decideWithoutData(holders []string) (Decision, *Hold) {
 	returned := lists.Keep(lists.Exclude(v.handedOver, v.members()...), func(node string) bool { return v.copies[node].exists() })
 	old, hold := v.pick(returned, holders)
@@ -191,12 +183,16 @@ func (v *view) decideWithoutData(holders []string) (Decision, *Hold) {
 	case hold != nil:
 		return Decision{}, hold
 	case old != vbmap.Undefined:
+		// A node is back from a planned stop, and its old copy is better than an empty one.
 		return v.apply(old, v.chainWithActive(old))
 	case len(holders) > 0:
+		// The data on these servers could be of any age, so don't make it active.
 		return Decision{}, &Hold{Why: OrphanedData, Nodes: sorted(holders)}
 	case active == vbmap.Undefined:
 		return Decision{}, &Hold{Why: NoData}
 	case hasVanished && isAway:
+		// A node that has left for a planned stop may return with a copy. Empty the chain, so that
+		// nothing recreates the vbucket meanwhile without an operator's consent.
 		return Decision{Chain: vbmap.Chain{}.Aligned(len(v.chain)), Again: true}, nil
 	}
 	return v.apply(active, v.chain)
@@ -234,15 +230,13 @@ func (v *view) decideOneActive(node string) (Decision, *Hold) {
 		return Decision{}, hold
 	}
 	if better != vbmap.Undefined {
-		// Another copy has more data than the active, and should replace it. This decision only
-		// sets the active to dead. That stops the writes, so that the next decision can compare the
-		// copies reliably.
-		//
-		// The next decision can only choose an active if some node in the chains has data. So if
-		// the better copy is outside the chains, make sure that the demoted copy is in the new
-		// chain.
+		// Another copy has more data than the active, and should replace it. For now, only set the
+		// active to dead. That stops the writes, so that the next decision can compare the copies
+		// reliably.
 		chain := v.chain
 		if !slices.Contains(v.members(), better) {
+			// The next decision only promotes a copy if a node of the current or fast-forward chain
+			// has data. The better copy is in neither, so the demoted one has to be.
 			chain = v.chainFor(node)
 		}
 		return Decision{Chain: chain, Again: true, Actions: []Action{{Node: node, State: mcbp.VBucketDead}}}, nil
@@ -254,14 +248,9 @@ func (v *view) decideOneActive(node string) (Decision, *Hold) {
 	return v.apply(node, chain)
 }
 
-// betterThan checks whether a vbucket's only active has lost data, as happens if its engine was
-// killed or started with older files. It returns a node whose copy has all of the active's data and
-// more, or "" if there is none.
-//
-// If clients have written to the active since it lost the data, the active and its replicas each
-// have something that the other lacks, so no copy is better. If the lost data includes durable
-// writes that a node in the current or fast-forward chain has confirmed, betterThan reports that as
-// a conflict, by returning a [Hold].
+// betterThan returns a node whose copy has all of the active's data and more, or "" if there is
+// none. An active can fall behind like this if its engine is killed, or is started with older
+// files.
 func (v *view) betterThan(active string) (string, *Hold) {
 	members := v.members()
 	if half := v.halfBuiltNodes(); !v.copies[active].hasData() && len(half) > 0 && len(v.withData(members)) == 0 {
@@ -272,9 +261,9 @@ func (v *view) betterThan(active string) (string, *Hold) {
 	}
 	rivals := members
 	if v.copies[active].hasData() {
-		// Compare the active with the copies outside the chains too. A move may have been building
-		// one of them, so it may have writes that the active has lost. This is skipped for an empty
-		// active, because then even a long outdated leftover copy would look better.
+		// Include the copies outside the current and fast-forward chains, because a move may have
+		// sent them writes that the active has lost. An empty active doesn't get this comparison:
+		// any leftover copy would win, and bring back long outdated data.
 		rivals = v.servers
 	}
 	var ahead, named []string
@@ -288,9 +277,8 @@ func (v *view) betterThan(active string) (string, *Hold) {
 				ahead = append(ahead, node)
 			}
 			if slices.Contains(members, node) {
-				// Only copies in the chains are checked for a conflict, because only they would be
-				// rolled back to match the active. A copy outside the chains just keeps its extra
-				// data.
+				// This copy would be rolled back to match the active, so check below that no
+				// durable write would be lost.
 				named = append(named, node)
 			}
 		case unread:
@@ -302,17 +290,19 @@ func (v *view) betterThan(active string) (string, *Hold) {
 	if hold != nil || best != vbmap.Undefined {
 		return best, hold
 	}
+	// No copy is better, but clients may have written to the active after it lost data. If that
+	// data includes durable writes, keeping the active would destroy them.
 	if beyond := v.durableBeyond(active, named); len(beyond) > 0 && !v.covers(active, lists.Union(ahead, beyond)) {
 		return vbmap.Undefined, v.conflict(lists.Union([]string{active}, beyond)...)
 	}
 	return vbmap.Undefined, nil
 }
 
-// mustBeContained returns the nodes whose data a vbucket's only active must have in order to stay
-// active. It is given the active's node, and the vbucket's future chain.
+// mustBeContained returns the nodes that may have acknowledged writes unknown to the vbucket's only
+// active. That copy may only stay active if it has all of their data, because their copies will be
+// rolled back or deleted.
 //
-// These are the nodes, in the current or fast-forward chain, that may have acknowledged writes that
-// the active lacks. Such writes would be lost when their copies are rolled back or deleted.
+// The arguments are the active's node, and the chain that the vbucket is about to get.
 func (v *view) mustBeContained(node string, chain vbmap.Chain) []string {
 	return lists.Keep(v.withData(v.members()), func(member string) bool {
 		switch {
@@ -330,16 +320,13 @@ func (v *view) mustBeContained(node string, chain vbmap.Chain) []string {
 }
 
 // decideSeveralActive decides on a vbucket that has several active copies. It keeps the active that
-// has the data of all the others. If none has, it leaves the vbucket unchanged. The other actives
-// are only set to dead for now, because clients may still be writing to them. The next poll shows
-// their final contents.
-//
-// But first it looks for an active on a node that was failed over earlier. That copy always loses
-// to the map's active, whatever data it has. A failover is never undone to save the writes that a
-// cut-off node has accepted.
+// has the data of all the others, and sets the others to dead. If there is no such active, it
+// leaves the vbucket unchanged.
 func (v *view) decideSeveralActive(actives []string) (Decision, *Hold) {
 	if outdated := lists.Exclude(lists.Intersect(actives, v.replaced), v.members()...); len(outdated) > 0 &&
 		actives[0] == v.chain.Active() {
+		// An active on a failed-over node loses to the map's active, whatever data it has. A
+		// failover is never undone to save the writes that a cut-off node has accepted.
 		return Decision{Chain: v.chain, Again: true, Actions: []Action{{Node: outdated[0], State: mcbp.VBucketDead}}}, nil
 	}
 	kept, hold := v.pick(actives, actives)
@@ -361,6 +348,8 @@ func (v *view) decideSeveralActive(actives []string) (Decision, *Hold) {
 	if _, hold := demoted.decideOneActive(kept); hold != nil {
 		return Decision{}, hold
 	}
+	// Clients may still be writing to the other actives, so only set them to dead for now. The next
+	// poll shows their final contents.
 	for _, node := range sorted(actives) {
 		if node != kept {
 			decision.Actions = append(decision.Actions, Action{Node: node, State: mcbp.VBucketDead})
@@ -384,9 +373,9 @@ func (v *view) chainFor(node string) vbmap.Chain {
 	}
 }
 
-// isSwap reports whether the fast-forward chain has the same members as the current chain. Using
-// the fast-forward chain then adds no node to the vbucket and drops none, so it doesn't matter what
-// state the replicas are in.
+// isSwap reports whether the fast-forward chain has the same members as the current chain, in any
+// order. Switching to such a chain drops no copy, so [view.chainFor] may do so even if the replicas
+// aren't ready.
 func (v *view) isSwap() bool {
 	return slices.Equal(sorted(v.chain.Members()), sorted(v.fastForward.Members()))
 }
@@ -470,11 +459,10 @@ func (v *view) apply(active string, chain vbmap.Chain) (Decision, *Hold) {
 				return Decision{}, v.needHistory([]string{active, node})
 			case no:
 				discard := slices.Contains(v.discard, node) && !isProtected
-				// The copy has data that the active lacks. It may only be deleted if the caller has
-				// allowed that, or if the extra data is of one of these kinds:
+				// The copy has data that the active lacks. Deleting it needs the caller's consent,
+				// unless the cluster never promised to keep that data:
 				//
-				//   - Plain writes that the active once had, and has lost. For example, the active
-				//     was killed while a move was building this copy.
+				//   - Non-durable writes that the active has lost, for example in a crash.
 				//   - Durable writes that never succeeded.
 				if !lostTail(v.copies[active], c) && !isUncommitted(v.copies[active], c) {
 					if !discard {

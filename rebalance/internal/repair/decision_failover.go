@@ -18,8 +18,8 @@ type FailoverCase struct {
 	Case
 	// AllowUnsafe accepts any loss of data.
 	AllowUnsafe bool
-	// RiskDurable allows a failover that may lose the latest durable writes, as long as one of the
-	// surviving copies is in sync.
+	// RiskDurable allows a failover that may lose the latest durable writes. One of the surviving
+	// copies must still have kept up with the active until it was last checked.
 	RiskDurable bool
 	// Emptied means that the failed-over nodes are proven to have lost their copies, so waiting for
 	// them can't save any data. The best survivor then takes over, even if it lacks changes. If
@@ -38,9 +38,9 @@ type FailoverCase struct {
 	// Lacks is set if some writes may be missing from every surviving copy: see
 	// insync.Tracker.Lacks.
 	//
-	// Endangered is set if a surviving active may abort durable writes. These are writes that it
-	// received before it became active, and has yet to commit. It may abort them if the failover
-	// leaves its chain without a majority: see insync.Tracker.Endangered.
+	// Endangered is set if a surviving active has yet to commit durable writes that the previous
+	// active may have acknowledged. The engine may abort those writes if the failover leaves too
+	// few copies for a majority: see insync.Tracker.Endangered.
 	Lacks, Endangered *cluster.PossibleLoss
 }
 
@@ -61,13 +61,8 @@ type FailoverDecision struct {
 // DecideFailover is like [Decide], but also removes the failed-over nodes from the vbucket's chain.
 // The chain keeps its number of slots. DecideFailover never deletes a copy.
 //
-// It leaves the vbucket and its chain unchanged, and returns a decision with a [Hold], in two more
-// cases than Decide:
-//   - Acknowledged writes may be lost, according to c.Lacks or c.Endangered.
-//   - A new active is needed, but no surviving copy has the data of all the others.
-//
-// c.AllowUnsafe overrides both cases. c.RiskDurable and c.Emptied each override the first for
-// certain losses: see [FailoverCase].
+// If the failover could lose more data than the [FailoverCase] allows, the vbucket and its chain
+// stay unchanged. The decision's [Hold] gives the reason.
 func DecideFailover(c FailoverCase) FailoverDecision {
 	decision, hold := decideFailover(c)
 	if hold != nil {
@@ -133,8 +128,8 @@ func (c FailoverCase) isServing() bool {
 	return !incomplete && c.Copies[active].State == mcbp.VBucketActive && !slices.Contains(c.FailedOver, active)
 }
 
-// replaceActive chooses the new active. All survivors that matter have answered, and none of them
-// is active.
+// replaceActive chooses the new active. The caller must have checked that no survivor is active,
+// and that no required answer from a survivor is missing.
 func (v *view) replaceActive(c FailoverCase) (FailoverDecision, *Hold) {
 	members := lists.Keep(v.members(), func(node string) bool { return v.copies[node].exists() })
 	holders := v.withData(v.servers)
@@ -183,14 +178,12 @@ func (v *view) recreate() (FailoverDecision, *Hold) {
 // promoteHalfBuilt decides on a vbucket whose surviving copies were all still receiving their first
 // snapshot. It promotes the copy that has received the most, if that is safe or the caller accepts
 // the loss.
-//
-// An incomplete snapshot may lack documents of any age. So the promotion is only safe if the
-// vbucket was still empty a few seconds ago, and therefore has no older documents. It isn't enough
-// that the last poll found the copy in sync, because the copy may have been rolled back to zero
-// since.
 func (v *view) promoteHalfBuilt(c FailoverCase) (FailoverDecision, *Hold) {
 	half := v.halfBuiltNodes()
 	best := v.mostAdvanced(half)
+	// An incomplete snapshot may lack documents of any age, but a failover may only lose the last
+	// few seconds of writes. So the vbucket must have been empty until then. Being in sync at the
+	// last poll isn't enough, because the copy may have been rolled back to zero since.
 	safe := c.WasEmpty && c.Lacks == nil && v.inSync(best)
 	if !safe && !c.AllowUnsafe && !c.Emptied {
 		return FailoverDecision{}, &Hold{Why: HalfBuilt, Nodes: sorted(half)}
@@ -199,9 +192,9 @@ func (v *view) promoteHalfBuilt(c FailoverCase) (FailoverDecision, *Hold) {
 	return FailoverDecision{Decision: decision, HalfBuilt: !safe}, hold
 }
 
-// declareLost gives up a vbucket that has no usable copy left on the nodes of its chains, by
-// emptying its chain. It only does so if the caller allows an unsafe failover. Otherwise it returns
-// the given [Hold], which leaves the vbucket unchanged.
+// declareLost empties the chain of a vbucket that has no usable copy left. If the caller doesn't
+// allow an unsafe failover, it instead returns the given [Hold], which leaves the vbucket
+// unchanged.
 func (v *view) declareLost(unsafe bool, hold *Hold) (FailoverDecision, *Hold) {
 	if !unsafe {
 		return FailoverDecision{}, hold
@@ -294,12 +287,11 @@ func Readmit(c ReadmitCase) (vbmap.Chain, *Hold) {
 }
 
 // canFollow reports whether an old copy may become a replica of the given active. It may not if it
-// has durable writes that the active lacks, even uncommitted ones.
+// has durable writes that the active lacks.
 //
-// This is stricter than the caller's check with [contains], which ignores the uncommitted durable
-// writes of a dead copy because they are known to have failed. On a replica, the same writes would
-// look as if they might have succeeded. So canFollow compares the old copy as if it were a replica
-// already.
+// Even writes that were never committed count. A replica receives commits late, so later
+// comparisons would have to assume that those writes had succeeded, and that the active had lost
+// them.
 func canFollow(active, old Copy) bool {
 	old.State = mcbp.VBucketReplica
 	return !lacksDurable(active, old)

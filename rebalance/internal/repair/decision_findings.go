@@ -28,14 +28,11 @@ func (v *view) goodFirst(nodes []string) []string {
 	return lists.Union(lists.Keep(nodes, v.finding.IsGood), lists.Keep(nodes, v.finding.EqualsBase), nodes)
 }
 
-// outranks reports whether the first node's copy makes a better active than the second node's, even
-// though the second may have received more writes. All of these must be true:
-//   - Only the first copy is good: readable, and with documents that aren't in doubt.
-//   - The first copy is in sync, and isn't in the middle of a snapshot.
-//   - The writes that the first copy lacks aren't durable. Any failover may lose the latest of
-//     those, so they are no reason to prefer a bad copy.
+// outranks reports whether the first node's copy makes a better active than the second node's,
+// although it may lack the latest non-durable writes. Any failover may lose such writes, so they
+// are no reason to prefer a copy that may be damaged.
 //
-// The caller must have read any failover logs that [contains] needs to compare the two copies.
+// Call it only if [contains] can compare the two copies without returning [unread].
 func (v *view) outranks(node, other string) bool {
 	return v.finding.IsGood(node) && !v.finding.IsGood(other) &&
 		v.inSync(node) && !v.copies[node].Unfinished && lostTail(v.copies[node], v.copies[other])

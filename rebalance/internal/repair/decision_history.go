@@ -20,20 +20,18 @@ type Copy struct {
 	// of its last complete snapshot.
 	Unfinished bool
 	Complete   uint64
-	// HighPrepared is the seqno of the copy's last durable write: the last that an active has
-	// accepted, or that a replica has confirmed. It may be too high while a replica waits for its
-	// disk: see [workercmd.Copy.LastDurable].
+	// HighPrepared is an upper bound for the seqnos of the copy's durable writes. It is normally
+	// the high prepared seqno: see [workercmd.Copy.LastDurable].
 	HighPrepared uint64
 	// Visible is the seqno of the last change that clients can read, or 0 if unknown.
 	Visible uint64
 	// UUID identifies the newest branch of the copy's history.
 	UUID uint64
-	// FailoverLog is the copy's whole history, newest branch first. It is nil if it hasn't been
-	// read, which is normal until a [Hold] asks for it. It is empty, but not nil, if reading it has
-	// failed, and then proves nothing.
+	// FailoverLog is the copy's whole history, newest branch first. Logs are only read on demand,
+	// so it is usually nil. If reading has failed, it is empty but not nil, and proves nothing.
 	//
-	// When the log of an active is read, its seqnos are read again too. So once an active has a
-	// log, its seqnos are newer than those of all other copies.
+	// An active's seqnos are fetched again together with its log, so they are more up to date than
+	// the seqnos of the other copies.
 	FailoverLog []kv.FailoverEntry
 	// Serves means that the copy is active, and that its node admits clients.
 	Serves bool
@@ -52,18 +50,18 @@ type Copy struct {
 	// scratch: see decision_stale.go. They are only set if the copy is outside the chain, or not in
 	// sync.
 	ResumesFrom uint64
-	// HasLowerTTL means that the copy has a lower maximum TTL for some collection than the bucket
-	// has now. The copy may therefore have missed a change that raised that limit.
+	// HasLowerTTL means that the copy has missed an increase of some collection's maximum TTL. If
+	// it resumed its stream, it could expire documents too early.
 	HasLowerTTL bool
-	// MarkedStale means that the copy must be rebuilt, because a maximum TTL was raised after its
-	// node had been failed over. The node may have kept replicating for a while after the failover.
-	// It would then have applied the old, lower limit to new documents.
+	// MarkedStale means that the copy must be rebuilt, because a maximum TTL was increased while
+	// the node was failed over. The node may have missed the increase but still received documents,
+	// which would then expire too early.
 	MarkedStale bool
-	// Producer is the node that the copy is set up to replicate from. It is empty if the copy is
-	// outside the chain, or if its node has client traffic disabled.
+	// Producer is the node that the copy is set up to replicate from, as returned by
+	// [poll.producerOf].
 	//
-	// If Producer is the vbucket's active, [view.isStale] assumes that the copy needn't be rebuilt,
-	// because that was checked before the stream was set up.
+	// [view.isStale] skips a copy that already replicates from the vbucket's active, because the
+	// copy passed the same check before it got its stream.
 	Producer string
 }
 
@@ -102,20 +100,20 @@ func (c Copy) isReplicatedOnly() bool {
 	return c.State == mcbp.VBucketReplica || c.State == mcbp.VBucketPending
 }
 
-// mayHaveAdvanced reports whether the copy's seqnos may be out of date. Clients keep writing to an
-// active while the nodes are polled, so a replica that answers later can seem to be ahead of it.
-// Reading the active's failover log refreshes its seqnos, so the result is false once that log has
-// been read.
+// mayHaveAdvanced reports whether the copy is an active whose seqnos may be older than its
+// replicas' answers. While clients write, a replica that answers later can seem to be ahead.
+//
+// The active's seqnos are fetched again with its failover log, after all replicas have answered.
+// That rules the problem out.
 func (c Copy) mayHaveAdvanced() bool { return c.State == mcbp.VBucketActive && c.FailoverLog == nil }
 
-// acknowledgedPart returns the copy without any final changes that should be ignored when copies
-// are compared. It only removes something from a dead copy: the newest failover log entry and the
-// changes after it, if clients could see none of those changes.
+// acknowledgedPart returns the copy as it should be compared with others. For a dead copy, it drops
+// the newest failover log entry and the changes after it, provided that clients could see none of
+// them.
 //
-// Such changes arise when a killed engine restarts with its old active, although another copy has
-// been promoted meanwhile. Before the manager can demote the old active, the engine commits or
-// aborts its pending durable writes, which uses up new seqnos. As long as nothing became visible to
-// clients, those seqnos mustn't make the copy count as diverged.
+// Such changes arise when an engine restarts with an active that has been replaced meanwhile.
+// Before the manager can set that copy to dead, the engine uses up seqnos to commit or abort
+// pending durable writes. Those seqnos mustn't make the copy count as diverged.
 func (c Copy) acknowledgedPart() Copy {
 	if len(c.FailoverLog) < 2 {
 		return c
@@ -132,13 +130,14 @@ func (c Copy) acknowledgedPart() Copy {
 	return c
 }
 
-// verdict is a yes or no that may depend on failover logs.
+// verdict is the result of a check that compares copies: yes, no, or undecided until their failover
+// logs have been read.
 type verdict uint8
 
 const (
 	no verdict = iota
 	yes
-	// unread means that the answer depends on a failover log that has not been read.
+	// unread means that the copies can't be compared until their failover logs have been read.
 	unread
 )
 
@@ -171,20 +170,17 @@ func contains(whole, part Copy) verdict {
 	return no
 }
 
-// commonSeqno reports how far the first copy has got in the second copy's history.
-//
-// It finds the failover log entry (the branch) under which the second copy has its latest changes.
-// If the first copy has that branch too, commonSeqno returns the first copy's last seqno on it, and
-// true. Otherwise it returns false.
+// commonSeqno returns the seqno up to which one copy (whole) has followed the history of another
+// (part). It returns false if the former doesn't have the failover log entry of the latter's latest
+// changes.
 func commonSeqno(whole, part Copy) (seqno uint64, shared bool) {
 	part = part.acknowledgedPart()
 	if whole.UUID == part.UUID && whole.UUID != 0 {
 		return part.sharable(whole.sharable(whole.completeSeqno())), true
 	}
-	// Walk the second copy's failover log from the newest entry back to the one that its latest
-	// changes belong to. The entries on the way have no changes, but finding one of them in the
-	// first copy proves a shared history just as well. They may be the only proof left, because
-	// after many crashes they have pushed all older entries out of the log.
+	// Walk the log back to the entry that the latest changes belong to. Newer entries have no
+	// changes, but a match on one of them also proves a shared history. That matters after many
+	// crashes, when the older entries have dropped out of the log.
 	for _, entry := range part.FailoverLog {
 		if end, has := branchEnd(whole, entry.UUID); has {
 			seqno, shared = part.sharable(whole.sharable(end)), true
@@ -226,8 +222,8 @@ func branchEnd(c Copy, uuid uint64) (seqno uint64, ok bool) {
 	}
 }
 
-// lacksDurable reports whether the first copy is missing any durable write that the second copy has
-// confirmed. The caller must have read any failover logs that [contains] needs to compare the two.
+// lacksDurable reports whether one copy (whole) is missing any durable write that another (part)
+// has confirmed. Call it only if [contains] can compare the two without returning [unread].
 func lacksDurable(whole, part Copy) bool {
 	if contains(whole, part) == yes {
 		return false
@@ -236,30 +232,26 @@ func lacksDurable(whole, part Copy) bool {
 	return part.HighPrepared > upper
 }
 
-// lostTail reports whether the second copy is a replica (or pending) whose only extra data,
-// compared with the active, is non-durable writes. That happens when the active's engine is killed,
-// and loses writes that it had already replicated.
+// lostTail reports whether a replica or pending copy is ahead of the active by non-durable writes
+// only. That happens when the active's engine is killed, and loses writes that it had already
+// replicated.
 //
-// The caller must have read any failover logs that [contains] needs to compare the two copies.
+// Call it only if [contains] can compare the two copies without returning [unread].
 func lostTail(active, part Copy) bool {
 	upper, shared := commonSeqno(active, part)
 	return part.isReplicatedOnly() && shared && upper > 0 && part.HighPrepared <= upper
 }
 
-// isUncommitted reports whether the second copy's only extra data, compared with the active, is
-// durable writes that are known to have failed. No client was told that they had succeeded, so they
-// may be dropped. An active is left with such writes if it is failed over before it can commit
-// them.
+// isUncommitted reports whether a dead copy is ahead of the current active only by durable writes
+// that were never committed. No client was told that those writes had succeeded, so they may be
+// dropped.
 //
-// The result is false for two kinds of copy, on which a write may look uncommitted although it has
-// succeeded:
-//   - A replica. It only receives the commit after the client has got its reply.
-//   - A former active whose engine was killed. It may have lost a commit that was only in memory. A
-//     kill is recognised by a newest failover log entry that has no changes after it.
-//
-// The caller must have read any failover logs that [contains] needs to compare the two copies.
+// Call it only if [contains] can compare the two copies without returning [unread].
 func isUncommitted(active, part Copy) bool {
 	upper, shared := commonSeqno(active, part)
+	// A write can look uncommitted although it has succeeded. A replica only receives the commit
+	// after the client has its reply, and a killed engine may have lost the commit. The sign of a
+	// kill is that no changes follow the newest failover log entry.
 	killed := len(part.FailoverLog) == 0 || part.FailoverLog[0].Seqno >= part.completeSeqno()
 	return part.State == mcbp.VBucketDead && !killed && shared && part.Visible > 0 && part.Visible <= upper
 }

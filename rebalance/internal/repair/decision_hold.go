@@ -36,8 +36,8 @@ const (
 	// Conflict means that no copy contains the data of all the others, so any choice would lose
 	// acknowledged writes.
 	Conflict
-	// OrphanedData means that only the nodes in [Hold].Nodes have data, and that no chain names
-	// them.
+	// OrphanedData means that the vbucket's only copies with data are on nodes that the map doesn't
+	// assign it to. [Hold].Nodes lists those nodes.
 	OrphanedData
 	// HalfBuilt means that the only copies left were still receiving their first snapshot. They are
 	// on the nodes in [Hold].Nodes.
@@ -47,8 +47,8 @@ const (
 	// StillFed means that a survivor still replicates from a node that is being failed over, so its
 	// data may change. [Hold].Nodes has the survivor, and then the producer.
 	StillFed
-	// Incomplete means that a failover would leave only the copies on [Hold].Nodes, and that
-	// acknowledged changes could then be lost.
+	// Incomplete means that the copies that would survive a failover may lack acknowledged writes,
+	// or may abort them. [Hold].Nodes lists the nodes of those copies.
 	Incomplete
 	// NotConcerned means that the chain names none of the nodes that are being failed over.
 	NotConcerned

@@ -1,18 +1,17 @@
 package repair
 
-// An old copy normally catches up by resuming its stream. But in three cases that would leave it
-// with different documents than its active, even though the two share their history:
+// A copy that has been away normally catches up by resuming its stream. But in three cases it would
+// end up with different documents than its active:
 //   - The copy has missed a deletion, and the tombstone has been purged since. The copy would keep
 //     the deleted document: see insync/purges.go.
-//   - A collection's maximum TTL was raised while the copy was away. A backfill only carries the
-//     latest change of that limit, so the copy would apply its old limit to all documents that
-//     arrive before that change.
-//   - The copy's node was failed over when a maximum TTL was raised. It may have kept replicating
-//     for a while, and already have applied the old limit to new documents.
+//   - The copy has missed an increase of a collection's maximum TTL. A backfill may deliver
+//     documents before the new limit, and the copy would expire those too early.
+//   - A maximum TTL was increased after the node's failover. The node may have kept replicating for
+//     a while, so the copy may already have documents that expire too early.
 //
 // Such a copy is called stale, and has to be rebuilt from scratch. It gets no stream, so it never
-// counts as in sync. It isn't deleted at once, because it could turn out to be the vbucket's last
-// copy. It is only deleted just before it is rebuilt, while its active serves clients.
+// counts as in sync. It could turn out to be the vbucket's last copy, so it is only deleted just
+// before it is rebuilt, while its active serves clients.
 
 // isStale reports whether the copy on the given node must be rebuilt, instead of resuming from the
 // given active.
@@ -48,9 +47,9 @@ func resumeSeqno(source, old Copy) uint64 {
 	return fork
 }
 
-// isStaleAt reports whether the copy could end up with other documents than its active if it
-// resumed its stream from the given seqno. That is so if it may have missed the raise of a maximum
-// TTL, or a deletion whose tombstone has been purged since.
+// isStaleAt reports whether the copy could differ from its active after resuming its stream from
+// the given seqno. An outdated maximum TTL would expire documents too early, and a purged tombstone
+// would leave a deleted document in place.
 func (c Copy) isStaleAt(seqno uint64) bool { return c.HasLowerTTL || seqno < c.ResumesFrom }
 
 // staleNodes returns those of the given nodes whose copies can't catch up from the given active,

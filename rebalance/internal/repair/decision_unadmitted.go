@@ -7,11 +7,10 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 )
 
-// A restarted engine changes its actives even before the manager lets clients in: it serves deletes
-// and touches, expires documents, and creates collections. Such an active is called unadmitted
-// until it has been compared with the other copies. If it has come back with less data than its
-// replicas, these changes make it diverge: the active and its replicas then each have data that the
-// other side lacks.
+// A restarted engine can modify the data of its actives while client traffic is still disabled. It
+// expires documents and creates collections, and it doesn't refuse deletes or touches. If an active
+// has lost data in the restart, these changes make it diverge: the active and its replicas each
+// have data that the other side lacks.
 //
 // This file resolves that as if the node were failed over, and added back at once. The diverged
 // copy is set to dead, its changes are saved, and the best of the other copies becomes the active.
@@ -21,19 +20,16 @@ import (
 // stop the engine adds no entry to the failover log, so a stream wouldn't detect that the copy has
 // diverged.
 
-// decideUnadmitted checks whether the given node's copy is a restarted active (see
-// [Copy].Unadmitted) that has diverged from the other copies. If so, it returns true, and the
-// caller must use the returned decision or [Hold]. Otherwise the caller must decide by the usual
-// rules.
-//
-// For the check, it works out which copy would become the active if the restarted one were empty.
-// The code calls that copy the heir. The restarted copy has diverged if each of the two has data
-// that the other lacks.
+// decideUnadmitted handles an active that has diverged from the other copies since its engine
+// restarted: see [Copy].Unadmitted. If it returns false, the caller must ignore the other results,
+// and decide as usual.
 func (v *view) decideUnadmitted(node string) (_ Decision, _ *Hold, diverged bool) {
 	own := v.copies[node]
 	if !own.Unadmitted || !own.hasData() {
 		return Decision{}, nil, false
 	}
+	// Find the heir: the copy that would become the active if the restarted one were empty. The two
+	// have diverged if each has data that the other lacks.
 	rest := *v
 	rest.superseded, rest.copies = node, maps.Clone(v.copies)
 	rest.copies[node] = Copy{State: mcbp.VBucketDead}
@@ -58,13 +54,10 @@ func (v *view) decideUnadmitted(node string) (_ Decision, _ *Hold, diverged bool
 	case slices.Contains(v.unsaved, node):
 		return Decision{}, v.conflict(heir, node), true
 	case !slices.Contains(v.replaceable, node) && (!other.Serves || heirBehind) && !hasFileOf(other, own):
-		// The restarted copy can't be replaced, because it may have durable writes that the other
-		// copies lack.
-		//
-		// If it has the same vbucket UUID as its would-be replacement, report a conflict. A stream
-		// between the two copies wouldn't notice that they have diverged, and would mix their
-		// histories. If the UUIDs differ, there is no such danger, so return false and let the
-		// usual rules decide.
+		// The two copies have diverged, but replacing the restarted one could lose durable writes.
+		// If they still have the same vbucket UUID, a stream wouldn't notice the divergence and
+		// would mix their histories, so report a conflict. Otherwise the ordinary comparison of
+		// copies is safe.
 		return Decision{}, v.conflict(heir, node), own.UUID == other.UUID
 	case own.State == mcbp.VBucketActive:
 		return Decision{Chain: v.chain, Again: true, Actions: []Action{{Node: node, State: mcbp.VBucketDead}}}, nil, true
@@ -75,11 +68,8 @@ func (v *view) decideUnadmitted(node string) (_ Decision, _ *Hold, diverged bool
 	return decision, nil, true
 }
 
-// hasFileOf reports whether the first copy has everything that the second, a restarted active, has
-// loaded from its file.
-//
-// If so, the first copy can safely replace the restarted one. Any acknowledged durable write that
-// it lacks is missing from the restarted copy too, so keeping that copy would save nothing.
+// hasFileOf reports whether a copy has everything that a restarted active loaded from disk. If so,
+// replacing the restarted active loses no acknowledged durable write.
 func hasFileOf(heir, unadmitted Copy) bool {
 	return forkSeqno(heir, unadmitted) >= max(unadmitted.Loaded, unadmitted.HighPrepared)
 }

@@ -28,13 +28,13 @@ type Case struct {
 	// Discard lists the nodes whose data may be given up. If such a node has a copy outside the
 	// chain, the decision may delete that copy even if it has data that the active lacks.
 	Discard []string
-	// Replaced lists the nodes that were failed over earlier. Such a node may still be a server,
-	// and may still have active copies. But it doesn't get back a vbucket that another node has
-	// taken over.
+	// Replaced lists the nodes that were failed over earlier. Such a node may still be in Servers,
+	// and may still have active copies. Those copies never displace the actives that have replaced
+	// them.
 	Replaced []string
-	// HandedOver lists the nodes that have left the bucket in a handover: they moved their actives
-	// away, and were then failed over. Such a node may still have the copy that it had when it
-	// left. It is only in Servers once the manager has begun to add it back.
+	// HandedOver lists the nodes that have moved their actives away for a planned stop, and were
+	// then failed over. Such a node may still have its old copy. The node is absent from Servers
+	// until the manager begins to add it back.
 	HandedOver []string
 	// Reserved lists the nodes that are joining the bucket with old copies, which a rebalance may
 	// want to reuse. Such a copy isn't in the chain yet, but the decision keeps it as long as it
@@ -49,12 +49,12 @@ type Case struct {
 	// Gaps has an entry for each node in Chain whose copy may be missing changes, and says which
 	// changes. A node without an entry is in sync.
 	Gaps map[string]insync.Gap
-	// Replaceable and Unsaved both list nodes whose copy is an active that has just restarted: see
-	// [Copy].Unadmitted.
+	// Replaceable and Unsaved concern actives that have just restarted ([Copy].Unadmitted). If such
+	// an active has diverged from its replicas, it is normally saved to files, and a replica takes
+	// its place.
 	//
-	// A node is in Replaceable if failing that copy over would lose nothing. It is in Unsaved if
-	// this run has tried and failed to save the changes that only that copy has, so the copy must
-	// not be deleted.
+	// Replaceable lists the nodes whose actives can be replaced without loss. Unsaved lists the
+	// nodes on which saving has failed, and whose copies must therefore be kept.
 	Replaceable, Unsaved []string
 	// Refusing lists the nodes in Chain whose engines have refused to enable client traffic after a
 	// restart, and still haven't enabled it. Their replicas can't confirm any write.
@@ -84,9 +84,9 @@ type view struct {
 	unsaved     []string
 	refusing    []string
 	finding     findings.Finding
-	// superseded names a node whose restarted active is to be deleted and rebuilt. So that the
-	// decision ignores that copy's data, the node's entry in the field copies is an empty, dead
-	// copy. Only [view.decideUnadmitted] sets this field.
+	// superseded names a node whose copy has diverged after a restart, and is to be rebuilt.
+	// [view.decideUnadmitted] sets it, and hides that copy's data by putting an empty, dead copy in
+	// its place.
 	superseded string
 	gaps       map[string]insync.Gap
 	copies     map[string]Copy
@@ -144,14 +144,14 @@ func (v *view) replicatedOnlyNodes(nodes []string) []string {
 	return lists.Keep(nodes, func(node string) bool { return v.copies[node].isReplicatedOnly() })
 }
 
-// halfBuiltNodes returns the servers that were still receiving their first snapshot, in order of
-// preference.
+// halfBuiltNodes returns the servers whose copies have only part of their first snapshot. The nodes
+// of the current chain come first.
 func (v *view) halfBuiltNodes() []string {
 	return lists.Keep(v.servers, func(node string) bool { return v.copies[node].isHalfBuilt() })
 }
 
-// durableBeyond returns those of the listed nodes that have confirmed durable writes that are
-// missing from one reference node, which is the first argument.
+// durableBeyond compares the listed nodes with a single node. It returns those that have a durable
+// write that the single node lacks.
 func (v *view) durableBeyond(node string, nodes []string) []string {
 	return lists.Keep(nodes, func(other string) bool { return other != node && lacksDurable(v.copies[node], v.copies[other]) })
 }
@@ -166,50 +166,42 @@ func (v *view) inSync(node string) bool {
 	return !incomplete && v.chain.Contains(node) && len(v.fastForward) == 0
 }
 
-// isExcluded reports whether a node's copy is a replica that is still in the chain, but is proven
-// to have been removed from the active's topology.
+// isExcluded reports whether a node's copy is a replica that the map still lists, but that the
+// active no longer counts towards durable writes.
 //
-// A failover may promote a copy that lacks some of this replica's data. The copies that are in sync
-// have every durable write that the replica has helped to acknowledge. So the replica's extra data
-// can only be non-durable writes from a lost active.
+// A failover may ignore such a replica's data, because the in-sync copies have every durable write
+// that the replica has confirmed.
 func (v *view) isExcluded(node string) bool {
 	return v.gaps[node].Excluded && v.copies[node].isReplicatedOnly()
 }
 
-// topology returns the replication topology to give to a chain's active. Normally that is the chain
-// without two kinds of replica:
-//   - Replicas that were removed from the topology earlier.
-//   - Replicas whose engines refuse to enable client traffic, if a majority would need them. They
-//     confirm nothing, so durable writes would wait for them in vain.
-//
-// But an existing active must not go from a topology with a majority to one without, because engine
-// 8.0.1 may then abort acknowledged writes. So such an active keeps the second kind of replica. If
-// it still has no majority, it gets the first kind back too.
+// topology returns the replication topology to give to a chain's active. It leaves out the replicas
+// that were removed from the topology earlier, unless that would be unsafe.
 func (v *view) topology(chain vbmap.Chain) [][]string {
 	topology, active := insync.Topology(chain, func(node string) bool { return v.gaps[node].Excluded }), v.copies[chain.Active()]
 	if active.State != mcbp.VBucketActive || !insync.Durable(active.Topology...) {
+		// Replicas on nodes that refuse client traffic confirm nothing, so durable writes mustn't
+		// wait for them.
 		topology = insync.WithoutRefusing(topology, v.refusing)
 	} else if !insync.Durable(topology) {
+		// Engine 8.0.1 may abort acknowledged writes if an active's topology loses its majority.
 		topology = chain.Clone()
 	}
 	return [][]string{topology}
 }
 
 // covers reports whether a node is known to have every acknowledged durable write that the other
-// given nodes have, without comparing their copies.
-//
-// That is so if the node is in sync, and the others are all replicas that have been removed from
-// the active's topology. Such a removal only counts once the copies that are in sync have the
-// replica's durable writes: see [view.isExcluded].
+// given nodes have. It compares no copies, and relies on the guarantee of [view.isExcluded]
+// instead.
 func (v *view) covers(node string, others []string) bool {
 	return v.inSync(node) && len(lists.Keep(others, v.isExcluded)) == len(others)
 }
 
-// pick returns the first of the candidates whose copy has the data of all nodes in the second list,
-// or "" if none has. If it needs failover logs to tell, it returns a [Hold] that asks for them.
+// pick returns the first candidate that has all the data of the other given nodes, or "" if none
+// has. It returns a [Hold] if failover logs must be read first.
 //
-// Candidates that are in the middle of a snapshot are tried last. Apart from that, they are tried
-// in the order of [view.goodFirst].
+// Candidates are tried in the order of [view.goodFirst], but those in the middle of a snapshot come
+// last.
 func (v *view) pick(candidates, others []string) (string, *Hold) {
 	candidates = v.goodFirst(candidates)
 	inside := func(node string) bool { return v.copies[node].Unfinished }
@@ -226,9 +218,8 @@ func (v *view) pick(candidates, others []string) (string, *Hold) {
 	return "", nil
 }
 
-// containsAll reports whether a node's copy has the data of every node in the argument others. If
-// one comparison says [no], that is the verdict, even if other comparisons still need failover
-// logs.
+// containsAll reports whether a node's copy has the data of all the other given nodes. It returns
+// [unread] if it can't tell until more failover logs have been read.
 func (v *view) containsAll(node string, others []string) verdict {
 	result := yes
 	for _, other := range others {
@@ -246,8 +237,8 @@ func (v *view) containsAll(node string, others []string) verdict {
 	return result
 }
 
-// mustContain returns nil if a node's copy has the data of all the other given nodes. Otherwise it
-// returns a hold, either for a conflict or to ask for failover logs.
+// mustContain returns nil if a node's copy has the data of all the other given nodes. It returns a
+// [Hold] if some data is missing, or if failover logs must be read first.
 func (v *view) mustContain(node string, others ...string) *Hold {
 	for _, other := range lists.Exclude(others, node) {
 		switch contains(v.copies[node], v.copies[other]) {
@@ -262,8 +253,8 @@ func (v *view) mustContain(node string, others ...string) *Hold {
 }
 
 // needHistory returns a [Hold] that asks the caller to read the given nodes' failover logs, and
-// then to decide again. It doesn't ask for a log that has already been read, or whose copy is
-// certain to be empty.
+// then to decide again. It omits a node if its log has already been read, or if it certainly has no
+// data.
 func (v *view) needHistory(nodes []string) *Hold {
 	return &Hold{Why: HistoryNeeded, Nodes: lists.Keep(lists.Union(nodes), func(node string) bool {
 		c := v.copies[node]

@@ -8,22 +8,20 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/insync"
 )
 
-// This file postpones certain promotions until it is known whether a restarted node is usable. If
-// the node's disk is full, its engine refuses to enable client traffic, and its replicas confirm no
-// writes.
+// This file postpones a promotion if the new active would need a replica on a restarted node for
+// its majority.
 //
-// Suppose that a promoted copy needs one of those replicas for its majority, and has uncommitted
-// durable writes from the previous active. It could never commit them, so clients' durable writes
-// would queue up behind them. Failing over the full node would be no way out, because the new
-// active might then abort the writes: see [insync.Tracker.Endangered].
+// The restarted node may turn out to have a full disk, and then its replicas confirm no writes. The
+// new active could never commit the durable writes left over from the previous active, and new ones
+// would queue up behind them. Failing that node over wouldn't help, because an active that loses
+// its majority may abort the leftover writes: see [insync.Tracker.Endangered].
 //
-// So such a promotion waits until the repair has tried to enable traffic on the restarted node. If
-// the node refuses, the new active gets a topology without it.
+// An engine with a full disk refuses to enable client traffic. So the promotion waits until
+// [phases.admit] has tried that, and a node that refuses is left out of the new topology.
 
-// isDeferred reports whether an action is a promotion that must wait until [phases.admit] has tried
-// to enable client traffic on the restarted nodes. It must wait if both of these are true:
-//   - The copy to be promoted has durable writes.
-//   - Its new topology only has a majority thanks to replicas on restarted nodes.
+// isDeferred reports whether an action is a promotion that must wait for [phases.admit], which
+// reveals whether the restarted nodes can confirm writes. A promotion waits if the copy may have
+// durable writes to commit, and needs those nodes for a majority.
 func (p *phases) isDeferred(d Decision, a Action) bool {
 	heir := p.answers[a.Node].Copies[d.VB]
 	if !p.defers || a.State != mcbp.VBucketActive || heir.State == mcbp.VBucketActive || heir.LastDurable() == 0 {
@@ -34,7 +32,8 @@ func (p *phases) isDeferred(d Decision, a Action) bool {
 }
 
 // promoteDeferred carries out the promotions that [phases.isDeferred] has postponed. Call it after
-// [phases.admit], when it is known which restarted nodes refuse to enable client traffic.
+// [phases.admit], so that the new topologies can leave out the nodes that have refused to enable
+// client traffic. Those nodes confirm no writes.
 func (p *phases) promoteDeferred(ctx context.Context) {
 	deferred := p.poll.phases(nil)
 	deferred.retained = p.retained

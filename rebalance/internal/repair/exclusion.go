@@ -12,10 +12,10 @@ import (
 )
 
 // exclude removes replicas from their actives' topologies once they have been unresponsive for long
-// enough, and adds them back when they return. [insync.Tracker.NextTopology] makes that choice.
+// enough, and adds them back when they return: see [insync.Tracker.NextTopology].
 //
-// It only handles the vbuckets that the round has otherwise left unchanged because a replica
-// doesn't answer. For all other vbuckets, the new topology is part of the decision.
+// It only handles the vbuckets that can't be repaired because a replica doesn't answer. The others
+// get their topology from their [Decision].
 func (p *phases) exclude(ctx context.Context) {
 	states, excluded := map[string][]workercmd.CopyState{}, map[string][]insync.Key{}
 	if !p.check(p.track(ctx, p.doc, func(t *insync.Tracker) {
@@ -51,14 +51,12 @@ func (p *phases) exclude(ctx context.Context) {
 	}
 }
 
-// awaitsReplica reports whether a vbucket's active is serving clients, and an unresponsive replica
-// is the only reason why the decision has left the vbucket unchanged.
-//
-// The result is false if the vbucket may have been moving, because callers go on to set the
-// active's topology. That command also sets the state to active. If the move's takeover had just
-// set the copy to dead, the command would revive it.
+// awaitsReplica reports whether a vbucket's active is serving clients, and only an unresponsive
+// replica prevents the vbucket's repair. If so, the caller may set the active's topology.
 func (p *phases) awaitsReplica(d Decision) bool {
 	active := d.Chain.Active()
+	// Rule out vbuckets that may have been moving. Setting a topology also makes the copy active,
+	// which would revive it if a takeover had just set it to dead.
 	if d.Hold == nil || d.Hold.Why != NoAnswer || (p.doc.Target != nil && !p.doc.Target[d.VB].Equal(d.Chain)) {
 		return false
 	}
@@ -70,9 +68,9 @@ func (p *phases) awaitsReplica(d Decision) bool {
 	return p.answers[active].Admits && p.broken[active] == nil && p.silent[active] == nil
 }
 
-// streamsToExcluded reports whether this round opens a stream to a replica that is currently left
-// out of its active's topology. If so, another round is worthwhile, because a replica can be added
-// back once it has a stream.
+// streamsToExcluded reports whether any [Decision] has a stream to a replica that was removed from
+// its active's topology for being unresponsive. Once the stream is open, repeating the repair can
+// add the replica back.
 func (p *phases) streamsToExcluded() bool {
 	return slices.ContainsFunc(p.decisions, func(d Decision) bool {
 		return slices.ContainsFunc(d.Streams, func(s vbmap.Stream) bool { return p.known.Gaps(d.VB, d.Chain)[s.Consumer].Excluded })

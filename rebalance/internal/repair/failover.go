@@ -29,7 +29,8 @@ type FailoverResult struct {
 	Promoted, Overruled, HalfBuilt map[uint16]string
 	// Shortened counts the vbuckets that have kept their active, and have only lost replicas.
 	Shortened int
-	// NotDurable counts the vbuckets whose new chain has no majority.
+	// NotDurable counts the vbuckets that are left with too few copies for durable writes: no more
+	// than half of the chain's slots are filled.
 	NotDurable int
 	// Lost are the vbuckets without any copy.
 	Lost []uint16
@@ -46,11 +47,13 @@ const (
 	// RiskNothing only accepts what any failover may lose: the plain writes of the last few
 	// seconds.
 	RiskNothing Risk = iota
-	// RiskDurable also accepts the loss of durable writes that only the failed-over nodes have
-	// confirmed. A survivor must still be in sync.
+	// RiskDurable is like RiskNothing, but also accepts the loss of the latest durable writes,
+	// which may have reached only the failed-over nodes. A survivor must still have kept up with
+	// the active until it was last checked.
 	RiskDurable
-	// RiskEmptied is for nodes that are proven to have lost their copies. It accepts the loss of
-	// whatever only those copies had, but no other loss.
+	// RiskEmptied is for failing over nodes that are proven to have lost their copies. Data that
+	// only those copies had is gone anyway, so its loss doesn't stop the failover. No other loss is
+	// accepted.
 	RiskEmptied
 	// RiskAll accepts any loss.
 	RiskAll
@@ -68,8 +71,8 @@ func RiskOf(r cluster.FailoverRequest) Risk {
 }
 
 // Failover takes the given nodes out of all chains of a bucket, and promotes replicas in place of
-// their actives. Those nodes needn't respond. A vbucket is held if failing it over could lose more
-// than the given risk accepts.
+// their actives. Those nodes needn't respond. A vbucket is left unchanged if failing it over could
+// lose more data than the [Risk] allows.
 func (r *Repairer) Failover(ctx context.Context, bucket string, nodes []string, risk Risk) FailoverResult {
 	f := r.failover(bucket, nodes, risk)
 	if f.begin(ctx) {
@@ -135,16 +138,18 @@ type failover struct {
 	// them again at its end: see quiesce.go.
 	blocked map[string]*workercmd.Block
 	// silent lists the failed-over nodes that don't respond. The failover doesn't try to demote
-	// their actives. slow lists the failed-over nodes that are too slow to be asked to block
-	// writes: see [failover.findSlow].
+	// their actives.
+	//
+	// slow lists the failed-over nodes that have been slow to respond. [failover.quiesce] skips
+	// them: see [failover.findSlow].
 	silent, slow []string
 	// responsive are the survivors that have answered the poll.
 	responsive []string
 	// unreachable lists the failed-over nodes whose workers couldn't be stopped, because their
 	// agents didn't answer. Those workers may still be carrying out the commands of a move.
 	unreachable []string
-	// dropped is the time after which the unreachable nodes can't start a takeover any more,
-	// because their agents will have discarded all queued commands by then.
+	// dropped is the time by which the agents of the nodes in f.unreachable will have discarded
+	// their queued commands. Until then, such a command could still start a takeover.
 	dropped time.Time
 }
 
@@ -176,13 +181,11 @@ func (f *failover) begin(ctx context.Context) bool {
 	return f.expel(ctx)
 }
 
-// expel makes the surviving nodes close their streams to the failed-over nodes whose agents are
-// unreachable. One of those nodes may be in the middle of a move, and could otherwise take a
-// vbucket over after the survivors have been polled. There is nothing to do unless the bucket has
-// an unfinished rebalance.
+// expel makes the surviving nodes close their streams to the nodes in f.unreachable. Otherwise an
+// unfinished move could still transfer an active to one of those nodes, unnoticed by the failover.
+// A survivor that can't close its streams is treated as unresponsive.
 //
-// expel reports whether the failover can go on. If it fails on a survivor, that node is treated as
-// unresponsive.
+// expel reports whether the failover can go on.
 func (f *failover) expel(ctx context.Context) bool {
 	if len(f.unreachable) == 0 || f.doc.Target == nil {
 		return true
@@ -245,14 +248,11 @@ const streamTimeout = time.Second
 
 // dismiss lets the failover go ahead although some surviving replicas haven't answered the poll.
 //
-// It ends the streams into those replicas, and finds out up to which seqnos they may have confirmed
-// writes. If a copy that is in sync has all those writes, the vbucket can do without the replicas.
-// dismiss then records that they no longer count towards durable writes: see
-// [insync.Tracker.Dismiss].
-//
-// It does nothing during an unfinished rebalance, because a move could have sent the replicas more
-// data than they have confirmed.
+// It ends the streams into those replicas, and finds out which durable writes they may have
+// confirmed. [insync.Tracker.Dismiss] then checks that another copy has all of those writes.
 func (f *failover) dismiss(ctx context.Context, p *poll) error {
+	// During a rebalance, a move may have sent the replicas data that their confirmations don't
+	// show.
 	if f.doc.Target != nil {
 		return nil
 	}
@@ -277,10 +277,9 @@ func (f *failover) dismiss(ctx context.Context, p *poll) error {
 	return f.update(ctx, func(t *insync.Tracker) { t.Dismiss(f.doc.Map, f.nodes, p.answers, confirmed) })
 }
 
-// recordTakenOver records a possible loss of writes for each vbucket that may have just moved to a
-// failed-over node. If the move's takeover finished but the map wasn't updated, that node was
-// really the active: see [insync.TakenOver]. The dry run before the failover looks for such
-// vbuckets too, but a takeover may have finished since.
+// recordTakenOver records a possible loss of writes for each vbucket that an unfinished rebalance
+// may have moved to a failed-over node. That node could have been the active, although the map
+// doesn't say so yet: see [insync.TakenOver].
 func (f *failover) recordTakenOver(ctx context.Context, p *poll) error {
 	return f.track(ctx, f.doc, func(t *insync.Tracker) {
 		for _, loss := range insync.TakenOver(f.doc, f.nodes, p.serves) {
@@ -293,17 +292,17 @@ func (f *failover) recordTakenOver(ctx context.Context, p *poll) error {
 	})
 }
 
-// serves reports whether clients can write to a copy. It isn't enough that the copy is active. An
-// engine may not have persisted its last change of state, so after a restart a former active may be
-// active again. Its node doesn't admit clients then.
+// serves reports whether clients can write to a copy: the copy is active, and its node has client
+// traffic enabled. The state alone isn't enough, because a former active can come back from a
+// restart as active.
 func (p *poll) serves(key insync.Key) bool {
 	return p.answers[key.Node].Admits && p.answers[key.Node].Copies[key.VB].State == mcbp.VBucketActive
 }
 
 func (f *failover) decideAll(ctx context.Context, p *poll) []FailoverDecision {
 	if err := f.readFindings(ctx); err != nil {
-		// The failover goes ahead without the findings. It deletes no copy, so it can't destroy the
-		// only intact one.
+		// Go ahead without knowing which copies are damaged. A failover deletes no copy, so it
+		// can't destroy the last intact one.
 		f.log("failover").Warn("findings_unreadable", "err", err)
 	}
 	decisions := make([]FailoverDecision, len(p.doc.Map))
@@ -315,8 +314,8 @@ func (f *failover) decideAll(ctx context.Context, p *poll) []FailoverDecision {
 }
 
 func (f *failover) decide(p *poll, vb uint16) FailoverDecision {
-	// In a large cluster, most chains don't include the failed-over nodes. Avoid collecting the
-	// copies of those vbuckets from every answer.
+	// In a large cluster, most vbuckets have no copy on the failed-over nodes. Skip [poll.caseOf]
+	// for them, because it loops over all nodes.
 	if c := (FailoverCase{Case: Case{VB: vb, Chain: p.doc.Map[vb], FailedOver: f.nodes}}); !c.isAffected() {
 		return DecideFailover(c)
 	}
@@ -400,13 +399,14 @@ func (f *failover) end(ctx context.Context) {
 // It is short, because a failover must not be held up by another node that has just frozen.
 const checkTimeout = 2 * time.Second
 
-// maxCheckPolls is how often the dry run of a failover polls the nodes at most. While clients
-// write, it takes two polls to see that a replica has caught up: one to read the active's seqno,
-// and one to see the replica reach it.
+// maxCheckPolls is the maximum number of polls in the dry run of a failover. It must be at least 2
+// to see a replica catch up while clients write: one poll reads the active's seqno, and a later one
+// finds that the replica has reached it.
 const maxCheckPolls = 3
 
-// pollSurvivors makes the poll for a dry run, and puts the possible losses into the run's result.
-// As long as a loss is possible, it polls again, up to [maxCheckPolls] times in all.
+// pollSurvivors polls the surviving nodes for a dry run, and records what the failover could lose.
+// While a loss is possible, it polls up to [maxCheckPolls] times, because a lagging replica may
+// catch up.
 func (f *failover) pollSurvivors(ctx context.Context, survivors []string) (p *poll, err error) {
 	f.checking = true
 	for attempt := 1; ; attempt++ {

@@ -18,14 +18,12 @@ func (r *run) readFindings(ctx context.Context) (err error) {
 	return err
 }
 
-// updateFindings updates the bucket's findings from a poll, and keeps the result in r.found. A
-// finding is the record that a vbucket's copies differ or are unreadable, and lists those copies.
+// updateFindings brings the bucket's [findings.Finding] records in line with the copies that the
+// nodes have reported, and keeps the result in r.found. If a vanished copy may have been the only
+// intact one, it records a possible loss of data.
 //
-// Copies that no longer exist are removed from each finding, and new copies are added. If a copy is
-// gone that may have been the only intact one, a possible loss of data is recorded.
-//
-// Call it before the run creates any copy. Otherwise a new copy would inherit what was found about
-// the vanished copy on the same node.
+// Call it before creating any copy. Otherwise a new copy would be mistaken for the vanished one on
+// the same node.
 func (r *run) updateFindings(ctx context.Context, answers map[string]workercmd.Copies) error {
 	err := r.Findings.Update(ctx, r.doc, func(found findings.Bucket) error {
 		r.found = found
@@ -55,7 +53,8 @@ func (r *run) updateFindings(ctx context.Context, answers map[string]workercmd.C
 	return err
 }
 
-// holdersOutside returns the nodes that have data of a vbucket, but are in neither of its chains.
+// holdersOutside returns the nodes that have data of a vbucket, although neither the current map
+// nor the rebalance's target map assigns it to them.
 func (r *run) holdersOutside(vb uint16, answers map[string]workercmd.Copies) []string {
 	nodes := lists.Exclude(slices.Sorted(maps.Keys(answers)), r.doc.Map[vb]...)
 	if r.doc.Target != nil {

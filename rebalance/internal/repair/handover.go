@@ -34,8 +34,8 @@ import (
 //   - If an active loses writes that the node's old copy still has, that copy isn't discarded when
 //     the node returns. It is kept for an operator to deal with: see [poll.discardable].
 
-// handedOver returns the nodes that have left the bucket in a handover, and whose return is not
-// complete.
+// handedOver returns the nodes that have left the bucket for a planned stop, and haven't been fully
+// added back yet.
 func (r *run) handedOver() []string {
 	if r.HandedOver == nil {
 		return nil
@@ -48,16 +48,15 @@ const (
 	// [failover.awaitDisks]. It is short, because some durable writes hang during that wait. The
 	// leaving nodes no longer replicate, but the actives still count on them for a majority.
 	diskTimeout = 2 * time.Second
-	// diskStallTimeout ends a wait for disks if not a single vbucket has become ready for that
-	// long.
+	// diskStallTimeout is how long [run.awaitCopies] keeps waiting without progress, that is,
+	// without being done with any further vbucket.
 	diskStallTimeout = time.Minute
 )
 
 var errDisksStalled = errors.New("no progress for a minute")
 
-// awaitDisks makes sure that a node that leaves for a planned stop (a handover) takes no write with
-// it that isn't on disk elsewhere. For each vbucket with a copy on such a node, it waits until the
-// active has persisted everything that it has now.
+// awaitDisks keeps a planned stop from removing the only persisted copy of a write. For each
+// vbucket with a copy on a leaving node, it waits until the active has persisted its current data.
 //
 // Call it after the streams into the leaving nodes have ended, so that those nodes can't receive
 // any later changes.
@@ -70,27 +69,19 @@ func (f *failover) awaitDisks(ctx context.Context) {
 	defer cancel()
 	isPersisted := func(high uint64, active workercmd.Copy, _ []workercmd.Copy) bool { return active.Persisted >= high }
 	if _, err := f.awaitCopies(ctx, f.ready, concerns, ofActive(isPersisted)); err != nil {
-		// Go ahead with the failover even though the wait has failed. If an active then loses
-		// writes, that is noticed when the leaving node returns, because its copies are always
+		// Go ahead although some actives may have unpersisted writes. If a crash loses those
+		// writes, the manager notices when the leaving node returns, because its copies are always
 		// compared with the actives.
 		f.log("failover").Info("disks_not_awaited", "err", err)
 	}
 }
 
 // AwaitInherited waits until nodes that have moved their actives away can leave without endangering
-// durable writes. The new actives have inherited those writes, and two things must happen to them:
-//   - They must reach the new active's disk. At the durability level that only persists on the
-//     active, a write might otherwise be on no disk but the leaving node's.
-//   - They must be committed, if the chain has no majority without the leaving nodes. An inherited
-//     write never times out, so its key would refuse reads and writes until the chain had a
-//     majority again.
+// the durable writes that they accepted. It returns an error if the new actives don't persist those
+// writes.
 //
-// Clients don't notice the wait, because the leaving nodes still replicate.
-//
-// AwaitInherited only returns an error if the writes don't reach the new active's disk. A missing
-// commit is just logged, because it may be waiting for a leaving node's disk, and that disk may be
-// the very reason why the node is leaving. If a leaving node is already known to fail to write to
-// its disk, AwaitInherited doesn't wait at all.
+// Clients don't notice the wait, because the leaving nodes still replicate. AwaitInherited returns
+// at once if a leaving node is known to be failing to write to its disk.
 func (r *Repairer) AwaitInherited(ctx context.Context, doc store.BucketDoc, nodes []string) error {
 	if slices.ContainsFunc(nodes, r.Workers.WritesFail) {
 		return nil
@@ -99,18 +90,23 @@ func (r *Repairer) AwaitInherited(ctx context.Context, doc store.BucketDoc, node
 	run.doc = doc
 	var waits task.Group
 	var uncommitted, notOnDisk error
+	// If the leaving nodes are needed for a majority, the writes must be committed first. An
+	// inherited write never times out, so its key would stay blocked.
 	waits.Go(func() { uncommitted = run.awaitCommits(ctx, nodes) })
+	// A write that only had to be persisted on the active may be on no disk but the leaving node's.
 	waits.Go(func() { notOnDisk = run.awaitDurableOnDisk(ctx, nodes) })
 	waits.Wait()
 	if err := cmp.Or(notOnDisk, uncommitted); err != nil {
 		run.log("failover").Warn("durable_writes_not_awaited", "nodes", nodes, "err", err)
 	}
+	// A missing commit is no error. It may be waiting for a leaving node's disk, and that disk may
+	// be the reason why the node is leaving.
 	return notOnDisk
 }
 
 // AwaitPersisted waits until the copies of a bucket have persisted all writes that were
-// acknowledged before the call. The argument leaving names a node that is about to stop, and whose
-// copies are not waited for. That node must not be the active of any vbucket.
+// acknowledged before the call. It ignores the copies on the given node, which is about to stop and
+// must have no actives.
 func (r *Repairer) AwaitPersisted(ctx context.Context, doc store.BucketDoc, leaving string) error {
 	run := r.begin(doc.Name)
 	run.doc = doc
@@ -126,9 +122,11 @@ func (r *Repairer) AwaitPersisted(ctx context.Context, doc store.BucketDoc, leav
 	return err
 }
 
-// A copyCheck tells [run.awaitCopies] which copies of one vbucket it still has to wait for. It is
-// given the active's high seqno at the start of the wait, and the current state of the copies. It
-// returns their positions in the chain, where 0 is the active, or nil if the wait is over.
+// A copyCheck returns the chain positions of the copies that [run.awaitCopies] still has to wait
+// for, or nil if there are none. Position 0 is the active.
+//
+// Its arguments are the active's high seqno at the start of the wait, and the current state of the
+// vbucket's copies.
 type copyCheck func(high uint64, active workercmd.Copy, replicas []workercmd.Copy) (behind []int)
 
 func unpersisted(high uint64, active workercmd.Copy, replicas []workercmd.Copy) (behind []int) {
@@ -140,8 +138,8 @@ func unpersisted(high uint64, active workercmd.Copy, replicas []workercmd.Copy) 
 	return behind
 }
 
-// ofActive wraps a yes-or-no condition in a [copyCheck]. Until the condition is met, the check
-// reports the active as the copy to wait for.
+// ofActive turns a condition into a [copyCheck] that makes [run.awaitCopies] wait for the active
+// until the condition is true.
 func ofActive(isDone func(high uint64, active workercmd.Copy, replicas []workercmd.Copy) bool) copyCheck {
 	return func(high uint64, active workercmd.Copy, replicas []workercmd.Copy) []int {
 		if isDone(high, active, replicas) {
@@ -179,29 +177,23 @@ func (r *run) awaitDurableOnDisk(ctx context.Context, leaving []string) error {
 
 // hasDurableOnDisk reports whether an active has persisted all its durable writes up to the given
 // seqno.
-//
-// To find the last durable write, it takes the higher of the active's prepared and completed
-// seqnos. The prepared seqno alone could be too low: it stops at a write that is waiting for the
-// active's disk, even if the replicas have confirmed later writes.
 func hasDurableOnDisk(high uint64, active workercmd.Copy, _ []workercmd.Copy) bool {
+	// The prepared seqno stops at a write that waits for the active's disk. The replicas can still
+	// confirm later writes, so the completed seqno may be higher.
 	return active.Persisted >= min(high, max(active.HighPrepared, active.Completed))
 }
 
-// canCommit reports whether none of the durable writes up to the given seqno is still waiting for a
-// disk. The active must have persisted that seqno. In addition, either the active has completed all
-// those writes, or all replicas have persisted the seqno too.
-//
-// The second alternative is needed because the first may never seem true. A backfill raises a
-// copy's prepared seqno, so an active that was built by a backfill can seem to have a pending
-// durable write when it has none.
+// canCommit reports whether the durable writes up to the given seqno have reached all the disks
+// that they need in order to be committed.
 func canCommit(high uint64, active workercmd.Copy, replicas []workercmd.Copy) bool {
 	isBehind := func(c workercmd.Copy) bool { return c.Persisted < high }
+	// A backfill raises the prepared seqno, so an active can seem to have a pending write that
+	// never completes. It is therefore also enough that all replicas have persisted the seqno.
 	return !isBehind(active) && (active.Completed >= min(high, active.HighPrepared) || !slices.ContainsFunc(replicas, isBehind))
 }
 
-// awaitCopies polls the given nodes until the check passes for every vbucket of interest. The first
-// function selects those vbuckets by their chains. The check's target is the seqno that the
-// vbucket's active had in the first poll.
+// awaitCopies polls the given nodes until the [copyCheck] has nothing left to wait for. It only
+// checks the vbuckets whose chains satisfy the given predicate.
 //
 // If the context ends, or the wait stops making progress, awaitCopies returns an error, and the
 // nodes that it was still waiting for.
@@ -263,10 +255,9 @@ func (r *run) oldCopiesOn(ctx context.Context) []string {
 	return nodes
 }
 
-// recordFallback records a possible loss of data if a decision has emptied a vbucket's chain
-// because all its copies have vanished: see [view.decideWithoutData]. The vbucket then waits for
-// the given nodes, which have left for a planned stop, to return with an old copy. That copy lacks
-// everything that was written after they left.
+// recordFallback records a possible loss of data if [view.decideWithoutData] has emptied a
+// vbucket's chain. The only copies that may remain are on the given nodes, which have left for a
+// planned stop. Those copies lack everything that was written since.
 func recordFallback(t *insync.Tracker, now time.Time, d Decision, before vbmap.Chain, nodes []string) {
 	if copies := len(before.Members()); len(nodes) > 0 && len(d.Chain.Members()) == 0 && 0 < copies && copies < len(before) {
 		t.Lose(cluster.PossibleLoss{Since: cluster.Unwatched, Found: now, Reason: "only the copies from before a handover were left"}, d.VB)
@@ -276,8 +267,8 @@ func recordFallback(t *insync.Tracker, now time.Time, d Decision, before vbmap.C
 // discardable returns a function that lists, for a vbucket, the nodes whose copies may be deleted
 // even if they have data that the active lacks. Normally these are the nodes in [Options].Discard.
 //
-// But if the vbucket is known to have possibly lost writes, the list omits the nodes that are
-// returning from a planned stop (a handover). Their old copies may still have those writes.
+// If a vbucket may have lost writes, nodes that are back from a planned stop are spared. Their
+// copies date from before the stop, and may still have those writes.
 func (p *poll) discardable() func(vb uint16) []string {
 	spared, hasLoss := lists.Intersect(p.options.Discard, p.handedOver()), map[uint16]bool{}
 	if len(spared) > 0 {

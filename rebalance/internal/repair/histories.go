@@ -17,9 +17,8 @@ import (
 // Failover logs are only read when a decision needs them. After a crash they are needed for every
 // vbucket of the node, while clients are waiting, so they are read in batches.
 
-// decideEach calls the function decide for each vbucket. If the resulting holds ask for failover
-// logs, it reads those logs, and calls decide again for those vbuckets. It repeats that until no
-// more logs are needed.
+// decideEach calls the given function for each vbucket. If the function returns a [Hold] that asks
+// for failover logs, decideEach reads the logs and calls it again, until no more logs are needed.
 func (p *poll) decideEach(ctx context.Context, decide func(vb uint16) *Hold) {
 	all := make([]uint16, len(p.doc.Map))
 	for vb := range all {

@@ -176,22 +176,17 @@ func (r *run) ageOfFiles(ctx context.Context, answers map[string]workercmd.Copie
 // the replica has reached it.
 var confirmDelays = []time.Duration{0, 0, 0, 20 * time.Millisecond, 200 * time.Millisecond}
 
-// confirm polls the given nodes again after a repair or failover, so that the [insync.Tracker]
-// learns which copies are now in sync. Until it has, the next failover may be refused. A node that
-// doesn't answer is not polled again.
+// confirm polls the given nodes after a repair or failover, so that the [insync.Tracker] learns
+// which copies are now in sync. Without that knowledge, the next failover may be refused.
 //
-// There are two series of polls (see [confirmDelays]):
-//   - The first has no delays. It continues while the tracker is waiting for something, such as a
-//     replica that is catching up. If the caller says that it has changed something, there is at
-//     least one poll.
-//   - The second has delays. It only continues while a poll is likely to prove that durable writes
-//     no longer depend on a copy that has left the topology: see [insync.Tracker.Proving].
-//
-// Anything else that the tracker is waiting for is left to the janitor's next run.
+// If the caller has changed something, confirm polls at least once. It makes only a few polls (see
+// [confirmDelays]), and leaves the rest to the janitor's next run.
 func (r *run) confirm(ctx context.Context, nodes []string, timeout time.Duration, changed bool) {
 	var answers map[string]workercmd.Copies
 	err := r.update(ctx, func(*insync.Tracker) {}) // refreshes r.known, which is from before the change
 	for _, delay := range confirmDelays {
+		// Poll at once while the tracker is waiting for anything. A delayed poll is only worthwhile
+		// in the case that [insync.Tracker.Proving] describes.
 		if err != nil || (delay == 0 && !changed && !r.known.Unsettled()) || (delay > 0 && !r.known.Proving(r.doc.Map, answers)) {
 			break
 		}

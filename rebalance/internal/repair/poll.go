@@ -37,9 +37,8 @@ type poll struct {
 	// the [insync.Tracker] at first, and must be cloned before it is modified. These are the nodes
 	// for which that has been done.
 	cloned []string
-	// lowerTTLs lists, by node, the vbuckets whose copy has a lower maximum TTL for some collection
-	// than the bucket's manifest has now. [poll.readTTLs] sets it, and only checks the copies that
-	// are about to resume a stream.
+	// lowerTTLs lists, by node, the vbuckets whose copies have missed an increase of a collection's
+	// maximum TTL. [poll.readTTLs] sets it.
 	lowerTTLs map[string][]uint16
 }
 
@@ -130,13 +129,11 @@ func (p *poll) caseOf(vb uint16) Case {
 	return c
 }
 
-// canReplaceActive reports whether a vbucket's active can be replaced without an answer from the
-// servers outside its chain, as in a failover. That is so if the active may have lost changes in a
-// restart, and its replicas are known to be the best copies left.
-//
-// The result is false if the vbucket has a fast-forward chain, because an unfinished move could
-// then have made a copy outside the chain active.
+// canReplaceActive reports whether an active that may have lost changes in a restart can be
+// replaced without hearing from the servers outside its chain. Those servers normally have to
+// answer, because one of them might have a better copy than the replicas.
 func (p *poll) canReplaceActive(c Case) bool {
+	// With a fast-forward chain, an unfinished move could have made one of those servers active.
 	return c.Gaps[c.Chain.Active()].Forgot && c.FastForward == nil && p.known.ReplicasSuffice(c.VB, c.Chain)
 }
 
@@ -148,12 +145,11 @@ func isUnanswered(err error) bool {
 	return err != nil && (!errors.As(err, &status) || errors.As(err, &connecting))
 }
 
-// Readmit finds the old copies on the joining nodes that can be reused, and returns the changes
-// that add those nodes to the vbuckets' chains. It applies the package's function [Readmit] to each
-// vbucket. The workers of the joining nodes must be running.
+// Readmit finds the reusable old copies on the joining nodes, and returns the changes that add
+// those nodes to the vbuckets' chains. The workers of the joining nodes must be running.
 //
-// The caller must store the changes in the map. Readmit only reports them to the bucket's
-// [insync.Tracker].
+// It reports the changes to the bucket's [insync.Tracker], but the caller must store them in the
+// map.
 func (r *Repairer) Readmit(ctx context.Context, doc store.BucketDoc, joining []string) ([]store.ChainChange, error) {
 	run := r.begin(doc.Name)
 	run.doc = doc
@@ -164,9 +160,8 @@ func (r *Repairer) Readmit(ctx context.Context, doc store.BucketDoc, joining []s
 	if !slices.ContainsFunc(joining, func(node string) bool { return len(p.answers[node].Copies) > 0 }) {
 		return nil, nil
 	}
-	// It is no error if a server doesn't answer. Its actives can't be compared with the old copies,
-	// so their chains just stay as they are. The next repair finds out whether that server is a
-	// problem.
+	// Ignore servers that don't answer. A joining node's copy is only reused after a comparison
+	// with its active, so the vbuckets that are active on those servers just keep their chains.
 	servers, _ := run.query(ctx, doc.Servers)
 	maps.Copy(p.answers, servers)
 	if err := r.peek(ctx, doc, func(t *insync.Tracker) { run.known = t.Clone() }); err != nil {

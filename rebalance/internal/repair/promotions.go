@@ -18,8 +18,8 @@ import (
 // The real seqnos are only kept in memory. A later manager doesn't know them, so it takes such a
 // copy for diverged, and keeps it.
 type Promotions struct {
-	// branches maps each [bucketVB] to a kv.FailoverEntry: the latest branch for which the engine
-	// has logged too low a start seqno.
+	// branches maps each [bucketVB] to the kv.FailoverEntry that was last passed to
+	// [Promotions.Remember].
 	branches sync.Map
 }
 
@@ -28,13 +28,16 @@ type bucketVB struct {
 	vb     uint16
 }
 
-// Remember records a branch, with the seqno where it really began.
+// Remember records the failover log entry of a promotion. The entry must have the seqno that the
+// copy had reached when it was promoted, which may be higher than the seqno that the engine has
+// logged.
 func (p *Promotions) Remember(bucket string, vb uint16, branch kv.FailoverEntry) {
 	p.branches.Store(bucketVB{bucket, vb}, branch)
 }
 
-// Corrected returns a vbucket's failover log, with the remembered branch starting at its real
-// seqno. That seqno is capped at the start of the next branch. The given log is not modified.
+// Corrected returns a vbucket's failover log with the correction that [Promotions.Remember] has
+// recorded, if any. The corrected seqno never exceeds that of the next newer entry. The given log
+// is not modified.
 func (p *Promotions) Corrected(bucket string, vb uint16, log []kv.FailoverEntry) []kv.FailoverEntry {
 	value, known := p.branches.Load(bucketVB{bucket, vb})
 	branch, _ := value.(kv.FailoverEntry)

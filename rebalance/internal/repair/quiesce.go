@@ -15,28 +15,21 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// A node that is failed over may still be alive. Cutting it off at once would have two bad effects:
-//
-//   - Its last plain writes would be lost.
-//   - Its copies would for ever seem to have writes that were lost. Its durable writes do survive,
-//     because the new active commits them again. But the old active has committed them too, at
-//     seqnos that no other node has received.
+// A node that is failed over may still be alive. If it were cut off at once, its last changes
+// wouldn't be replicated. Its last non-durable writes would be lost, and even unreplicated commits
+// would make its copies look diverged for ever.
 //
 // So the failover first quiesces the node: it makes the node refuse writes, and gives its replicas
-// a moment to catch up. The node still serves deletes and touches meanwhile. These may be lost,
-// like the writes of a node that is cut off.
+// a moment to catch up. The node still serves deletes and touches meanwhile, and these may be lost.
 
-// findSlow sets f.slow to the failed-over nodes that are too slow for the failover to risk blocking
-// their writes. A slow node might block writes, but reply too late. The failover wouldn't know of
-// the block, and would never lift it.
-//
-// That only does harm if some vbuckets stay on the node because they can't be failed over, which
-// happens when a surviving server is unresponsive. So a node only counts as slow if both it and
-// some surviving server have missed the last poll.
+// findSlow sets f.slow to the nodes on which the failover shouldn't try to block writes. A slow
+// node might apply the block but reply too late, and the failover would never lift it.
 //
 // Call findSlow before the failed-over nodes' workers are stopped, because those nodes miss every
 // poll after that.
 func (f *failover) findSlow() {
+	// A leftover block only does harm if the node keeps some vbuckets. That happens when a survivor
+	// is unresponsive too, because its copies can't be compared or promoted.
 	if slices.ContainsFunc(lists.Exclude(f.doc.Servers, f.nodes...), f.known.MissedPoll) {
 		f.slow = lists.Keep(f.nodes, f.known.MissedPoll)
 	}
@@ -56,9 +49,8 @@ func (f *failover) quiesce(ctx context.Context) {
 			return progress.isDone(time.Now(), countUnreplicated(f.doc.Map, node, !f.Workers.WritesFail(node), actives, others))
 		})
 		if block != nil {
-			// The node has blocked writes, so the error only concerns the wait for its replicas,
-			// and can be ignored. Comparing the copies later shows whether the replicas have
-			// everything.
+			// The node now refuses writes, so any error comes from waiting for the replicas to
+			// catch up. Ignore it, because the failover compares the copies later anyway.
 			err = nil
 		}
 		return block, err
@@ -137,9 +129,8 @@ func hasUndecidedWrites(active kv.VBucketInfo, persists bool) bool {
 		(durable && persists && active.PersistedSeqno > 0 && active.PersistedSeqno < active.HighSeqno)
 }
 
-// stallTimeout limits how long a failover waits for replicas to catch up after it has blocked
-// writes on their active's node. The wait ends once they have made no progress for this long. The
-// value is below the overall timeout of [Workers].Quiesce.
+// stallTimeout is how long [failover.quiesce] keeps waiting for replicas that have stopped catching
+// up. It is below the overall timeout of [Workers].Quiesce.
 const stallTimeout = time.Second
 
 // catchUp detects when replicas stop catching up with a node whose writes have been blocked. It

@@ -18,14 +18,15 @@ import (
 // out of sync. They could never catch up with the dead active, so its failover would be refused. To
 // avoid that, the producer of a newly lost stream is queried once more.
 
-// recheckTimeout is how long [run.recheck] waits for a producer. It only needs to be long enough to
-// detect a refused connection. A producer that doesn't answer in time may merely be slow, so its
-// answer to the poll remains valid.
+// recheckTimeout is how long [run.recheck] waits to find out whether a node has died. It only needs
+// to be long enough to detect a refused connection, because a node that times out is assumed to be
+// alive.
 const recheckTimeout = time.Second
 
-// recheck finds the nodes that have died just after answering a poll. It queries each node that a
-// replica has newly lost its stream from. If that query fails, recheck removes the node from the
-// given answers, as if it had died before the poll. It returns the errors of those nodes.
+// recheck finds the nodes that have died just after answering a poll, and returns their errors. It
+// removes those nodes from the given answers, as if they had died before the poll.
+//
+// It only queries the suspects that [run.lostProducers] returns.
 func (r *run) recheck(ctx context.Context, answers map[string]workercmd.Copies) engineconn.Failed {
 	ctx, cancel := context.WithTimeout(ctx, recheckTimeout)
 	defer cancel()

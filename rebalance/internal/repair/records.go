@@ -14,8 +14,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// Each bucket has an [insync.Tracker]. This file loads that tracker from the store, stores its
-// facts when they change, and lets other packages use it.
+// Each bucket has an [insync.Tracker]. This file loads the tracker from the store, saves it when it
+// changes, and lets other packages use it.
 
 // record is a bucket's tracker, together with what is needed to share it between goroutines.
 type record struct {
@@ -88,9 +88,10 @@ func (r *Repairer) track(ctx context.Context, doc store.BucketDoc, f func(*insyn
 	})
 }
 
-// peek calls f with the tracker of a bucket, but stores nothing. So it still works while the store
-// refuses writes, which keeps the status accurate. The facts that f sees may not be in the store
-// yet, so no change to a node or to the map may rely on them.
+// peek calls f with a bucket's [insync.Tracker], without saving the tracker afterwards. Status
+// reports therefore keep working while the store refuses writes.
+//
+// The tracker may have unsaved changes, so don't change a node or the map based on what f sees.
 func (r *Repairer) peek(ctx context.Context, doc store.BucketDoc, f func(*insync.Tracker)) error {
 	return r.withRecord(ctx, doc, func(record *record) error { f(record.tracker); return nil })
 }
@@ -141,12 +142,11 @@ func (r *Repairer) StreamsInterrupted(node string) {
 	}
 }
 
-// Claim claims a bucket for an epoch. It is for operations outside this package that set the
-// actives' topologies themselves, such as a rebalance.
+// Claim gives an epoch the right to change a bucket's map, and locks out earlier epochs. It is for
+// operations that set the actives' topologies themselves, such as a rebalance.
 //
-// Such an operation may put any node of a chain into a topology, including a replica that a repair
-// has removed from it. The bucket's [insync.Tracker] assumes that a removed replica confirms no
-// durable writes. So Claim first tells the tracker to drop that assumption.
+// Such an operation may put any replica back into a topology. So Claim first tells the bucket's
+// [insync.Tracker] that all replicas may confirm durable writes again.
 func (r *Repairer) Claim(ctx context.Context, bucket string, epoch uint64) error {
 	doc, err := r.Maps.Get(ctx, bucket)
 	if err != nil {
@@ -159,16 +159,15 @@ func (r *Repairer) Claim(ctx context.Context, bucket string, epoch uint64) error
 }
 
 // Planned must be called after a rebalance has stored its target map, and before its first move. It
-// records two things:
-//   - A loss of data for each vbucket that has no copy left, because its move will recreate it
-//     empty.
-//   - The purge seqnos of the actives that the moves will copy from. Storing them all at once saves
-//     writes: [Repairer.RecordSources] then only has to write if one of them has changed.
+// records a loss of data for each vbucket that has no copy left, because the rebalance will
+// recreate it empty.
 func (r *Repairer) Planned(ctx context.Context, doc store.BucketDoc) error {
 	var changes []store.ChainChange
 	for vb, chain := range doc.Target {
 		changes = append(changes, store.ChainChange{VB: vb, Old: doc.Map[vb], New: chain})
 	}
+	// Store the purge seqnos for all moves at once, so that [Repairer.RecordSources] rarely has to
+	// write to the store after a move.
 	_, purged := r.readPurges(ctx, doc.Name, r.record(doc.Name).sourcesOf(changes))
 	return r.track(ctx, doc, func(t *insync.Tracker) {
 		t.Purged(slices.Collect(maps.Keys(purged)), purged)
@@ -176,7 +175,8 @@ func (r *Repairer) Planned(ctx context.Context, doc store.BucketDoc) error {
 	})
 }
 
-// Lose records a possible loss that was caused by something other than a repair.
+// Lose records that some vbuckets may have lost data. The loss is reported until
+// [Repairer.AcknowledgeLosses] is called.
 func (r *Repairer) Lose(ctx context.Context, doc store.BucketDoc, loss cluster.PossibleLoss) error {
 	loss.Found = r.now()
 	return r.track(ctx, doc, func(t *insync.Tracker) {
@@ -239,8 +239,8 @@ func (r *Repairer) Moved(ctx context.Context, bucket string, changes ...store.Ch
 	record.mu.Lock()
 	defer record.mu.Unlock()
 	if record.tracker == nil {
-		// Without a loaded tracker, the moves can't be recorded. That is safe. At worst, the moved
-		// copies count as out of sync, so that a failover is refused until the janitor's next run.
+		// The bucket's [insync.Tracker] isn't loaded, so it can't be told that the new copies are
+		// in sync. At worst, a failover is refused until the janitor has polled them.
 		return nil
 	}
 	for _, change := range changes {
@@ -249,10 +249,10 @@ func (r *Repairer) Moved(ctx context.Context, bucket string, changes ...store.Ch
 	return r.store(ctx, bucket, record)
 }
 
-// The following methods answer from what the bucket's tracker has learnt in earlier polls. They
-// send no request to any node.
+// The following methods use what a bucket's [insync.Tracker] has learnt in earlier polls. They send
+// no request to any node.
 
-// Safety returns the known state of the copies on the nodes that are up.
+// Safety returns a bucket's [insync.Safety], given which nodes are up.
 func (r *Repairer) Safety(ctx context.Context, doc store.BucketDoc, up func(node string) bool) (s insync.Safety, err error) {
 	err = r.peek(ctx, doc, func(t *insync.Tracker) { s = t.Safety(r.now(), doc.Map, up) })
 	return s, err
@@ -285,8 +285,8 @@ func (r *Repairer) AcknowledgeLosses(ctx context.Context, doc store.BucketDoc) (
 		losses = record.tracker.AcknowledgeLosses()
 		err := r.store(ctx, doc.Name, record)
 		if err != nil {
-			// The call is about to fail, so the operator won't see the losses that were to be
-			// acknowledged. Undo the change to the tracker, so that they keep being reported.
+			// The acknowledgement couldn't be stored, and the operator will only see an error.
+			// Restore the tracker's previous state, so that the losses are still reported.
 			before.NotStored()
 			record.tracker, losses = before, nil
 		}

@@ -30,13 +30,13 @@ type Env struct {
 	Findings *findings.Records
 	Limits   Limits
 	Log      *slog.Logger
-	// MayBeEphemeral reports whether a bucket is ephemeral, or its kind can't be found out. It may
-	// be nil if all buckets are persistent.
+	// MayBeEphemeral reports whether a bucket is ephemeral. It also returns true if the bucket's
+	// type is unknown. The field may be nil if all buckets are persistent.
 	MayBeEphemeral func(ctx context.Context, bucket string) bool
 	// Polled gets the answers to each poll of [Repairer.Watch]. It may be nil.
 	Polled func(ctx context.Context, bucket string, answers map[string]workercmd.Copies, asked time.Time)
-	// HandedOver returns the nodes that have left a bucket in a handover, until their return is
-	// complete. It may be nil.
+	// HandedOver returns the nodes that have left a bucket for a planned stop, and haven't been
+	// fully added back yet. The field may be nil.
 	HandedOver func(bucket string) []string
 }
 
@@ -47,9 +47,9 @@ type Workers interface {
 	// Stop stops the worker of a bucket on a node, and closes its connections. It does not contact
 	// the node.
 	Stop(ctx context.Context, bucket, node string) error
-	// Renew ends all of a bucket's streams into a node whose engine doesn't answer, by replacing
-	// the node's worker with a new one that has no streams. For each vbucket, it returns the
-	// highest seqno that the node may have confirmed for durable writes before then.
+	// Renew ends all of a bucket's streams into a node, even if the node's engine doesn't answer.
+	// The streams run through the node's worker, so Renew replaces that worker. For each vbucket,
+	// it returns the highest seqno that the node may have confirmed for durable writes.
 	Renew(ctx context.Context, bucket, node string) (workercmd.Confirmed, error)
 	// Heard reports whether an unresponsive node may still serve clients, because other nodes still
 	// receive messages from its engine.
@@ -59,18 +59,22 @@ type Workers interface {
 	// LastHeard returns when the last message from a node was received, or the zero time if that is
 	// unknown.
 	LastHeard(node string) time.Time
-	// Interrupted is for a node that has recovered from an outage. It returns when that outage
-	// began, meaning the time of the node's last message before it, or the zero time if that is
-	// unknown.
+	// Interrupted returns the start time of the outage from which a node has recovered, or the zero
+	// time if that is unknown. The outage starts with the node's last message before it.
 	Interrupted(node string) time.Time
-	// Dropped helps when Stop has failed with the given error, so that the node's agent may still
-	// have commands in its queue. It returns the time by which the agent will have discarded them,
-	// or the zero time if the agent isn't running. It returns false if there is no known such time.
+	// Dropped returns the time by which a node's agent will have discarded its queued commands,
+	// after Stop has failed with the given error. The zero time means that there is nothing to wait
+	// for. If no such time is known, ok is false.
 	Dropped(node string, err error) (at time.Time, ok bool)
-	// Create creates the bucket again on a node that has lost it.
+	// Demote sets a node's copies of the given vbuckets to dead, if they are active. It works even
+	// after Stop has been called for the node.
 	Create(ctx context.Context, bucket, node string) error
-	// Demote sets a node's copies of the given vbuckets to dead, if they are active. The node needs
-	// no worker.
+	// Quiesce makes a node refuse writes, and then lets the caller wait for replication to drain.
+	// It polls the node's copies and passes them to the given function, until that function returns
+	// true or a timeout expires.
+	//
+	// The Block is nil unless the node is known to refuse writes. Quiesce works even after Stop has
+	// been called for the node.
 	Demote(ctx context.Context, bucket, node string, vbs []uint16) error
 	// Quiesce makes a node refuse writes, and then lets the caller wait for replication to drain.
 	// It polls the node's copies and passes them to the given function, until that function returns
@@ -87,9 +91,9 @@ type Workers interface {
 	// PurgeSeqnos returns the purge seqnos of a node's copies of the given vbuckets. A copy has no
 	// entry if the node doesn't report its purge seqno.
 	PurgeSeqnos(ctx context.Context, bucket, node string, vbs []uint16) (map[uint16]uint64, error)
-	// LowerTTLs returns those of the given vbuckets whose copies on a node are behind on a maximum
-	// TTL: for some collection, the limit in effect in the copy is lower than the limit according
-	// to the bucket's manifest.
+	// LowerTTLs checks a node's copies of the given vbuckets. It returns the vbuckets whose copies
+	// have missed an increase of a collection's maximum TTL, and so could expire documents too
+	// early.
 	LowerTTLs(ctx context.Context, doc store.BucketDoc, node string, vbs []uint16) ([]uint16, error)
 	// Ask sends a command to a worker, and returns the answer. It waits for the given timeout, or
 	// for the worker's own timeout if that is longer. It gives up earlier if the node is found to
@@ -110,7 +114,8 @@ type Maps interface {
 	Check(ctx context.Context, doc store.BucketDoc, copies map[string]workercmd.Copies) error
 	UpdateChains(ctx context.Context, bucket string, epoch uint64, changes ...store.ChainChange) error
 	UpdateClaimed(ctx context.Context, bucket string, epoch uint64, edit func(d *store.BucketDoc) error) (store.BucketDoc, error)
-	// Changed schedules sending the map to all nodes. Publish sends it, and waits for the attempt.
+	// Changed arranges for the map to be sent to all nodes in the background. Publish sends the map
+	// now, and returns when the sending has succeeded or failed.
 	Changed(bucket string)
 	Publish(ctx context.Context, bucket string)
 	// Gaps returns the stored record of a bucket's [insync.Tracker], or nil if there is none.
@@ -130,10 +135,11 @@ type Limits struct{ Prepare, Query, Apply time.Duration }
 type Repairer struct {
 	Env
 	reservations
-	// promotions remembers the seqnos at which this manager has promoted copies, because the
-	// engines' failover logs may show lower ones: see [Promotions].
+	// promotions has what is needed to correct the failover logs of the copies that this manager
+	// has promoted: see [Promotions].
 	promotions Promotions
-	// promoting lets the failovers of different buckets wait for each other's promotions.
+	// promoting tracks the nodes that still have replicas to promote in a failover. The failovers
+	// of other buckets delay their less urgent work on those nodes: see [phases.applyInOrder].
 	promoting pendingPromotions
 	records   sync.Map // from a bucket's name to its *record
 	// now is the clock for everything that is recorded about copies. Its times keep their monotonic
@@ -148,8 +154,9 @@ func New(e Env) *Repairer {
 
 // Result is the outcome of repairing one bucket, or of failing nodes over in it.
 type Result struct {
-	// Epoch is the epoch that the run has taken. It is 0 if the run took none, for example because
-	// [Options].OnlyIfNeeded was set and there was nothing to repair.
+	// Epoch is the fencing number with which the repair or failover locked out earlier operations.
+	// It is 0 if none was needed or obtained, for example because [Options].OnlyIfNeeded was set
+	// and there was nothing to repair.
 	Epoch uint64
 	// Chains, States, Deletions and Streams count the chains that the run has changed, the states
 	// or topologies that it has set, the copies that it has deleted, and the streams that it has
@@ -178,8 +185,8 @@ type Result struct {
 	Problems []error
 }
 
-// run holds the state of one repair, failover or simulated failover of one bucket. If it changes
-// anything, it first takes a new epoch, which it uses throughout.
+// run holds the state of one repair, failover or simulated failover of one bucket. Before it
+// changes anything, it locks out earlier operations with [run.claim].
 type run struct {
 	*Repairer
 	bucket string
@@ -196,37 +203,28 @@ type run struct {
 	// operation can change their copies any more. The repair only polls and changes these servers,
 	// and treats the others as unresponsive.
 	ready []string
-	// unfenced lists, by vbucket, the nodes on which the takeover of an interrupted move may still
-	// be running, because preparing the node for the run's epoch has failed to stop it. The run
-	// leaves those vbuckets unchanged.
+	// unfenced lists, by vbucket, the nodes on which [run.prepare] couldn't stop the takeover of an
+	// interrupted move. Those vbuckets are left unchanged.
 	unfenced map[uint16][]string
-	// rollBack is the set of streams that are now allowed to roll their replica back. A stream is
-	// added when its first attempt is refused because it needs a rollback. The second attempt is
-	// made in a later round, after the copies have been compared again.
+	// rollBack is the set of streams that may roll their replica back. A stream is first requested
+	// without that permission. If the producer demands a rollback, the stream is added here, and is
+	// retried after the copies have been compared again.
 	rollBack map[vbmap.Stream]bool
-	// unsaved lists the nodes whose diverged changes this run has failed to save to files. Each has
-	// an active that diverged from its replicas after a restart: see decision_unadmitted.go. Such a
-	// copy would normally be deleted, but later rounds now leave its vbucket unchanged.
+	// unsaved lists the nodes whose diverged changes couldn't be saved to files: see
+	// decision_unadmitted.go. Deleting the diverged copies would destroy those changes, so their
+	// vbuckets are left unchanged.
 	unsaved []string
-	// forecast means that the run only simulates a failover, and that no real one is about to
-	// follow. Such a run records nothing in the bucket's [insync.Tracker].
-	//
-	// The simulation doesn't poll the nodes that it pretends to fail over, although they keep
-	// running. The tracker would take their missing answers for a fault, and wrongly mark copies as
-	// out of sync.
+	// forecast means that the run only predicts a failover of nodes that will keep running. It
+	// doesn't poll those nodes, and their missing answers would make copies look out of sync. So it
+	// records nothing in the bucket's [insync.Tracker].
 	forecast bool
-	// checking means that the run is the dry run of a failover, which needs a stricter test for
-	// which replicas are in sync.
-	//
-	// A real failover first ends the streams from the failed-over nodes, but a dry run doesn't. If
-	// other nodes still hear from a node that doesn't answer the manager, that node may be
-	// accepting writes right now. Its replicas then only count as in sync if they are proven to
-	// keep up with it.
+	// checking means that this is the dry run of a failover, which needs stricter proof that
+	// replicas are in sync. A dry run ends no streams, so a node that seems to be down may still be
+	// accepting and replicating writes.
 	checking bool
-	// reinstating means that the run has used up its one extra round for adding replicas back to
-	// their actives' topologies. That takes an extra round because a replica must first have a
-	// stream, and streams are opened at the end of a round. Replicas that are still left out
-	// afterwards wait for the next run.
+	// reinstating means that the repair has already repeated itself because of
+	// [phases.streamsToExcluded]. It does so only once, and leaves any remaining replicas to the
+	// next repair.
 	reinstating bool
 	// admitted means that the run has admitted clients on a node.
 	admitted bool

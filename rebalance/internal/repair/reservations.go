@@ -19,13 +19,14 @@ type reservations struct {
 	byBucket map[string]reservation
 }
 
-// reservation says which old copies of one bucket are reserved.
+// reservation says which of a bucket's copies on joining nodes a repair must not delete, because a
+// rebalance may reuse them.
 type reservation struct {
 	// nodes are the joining nodes.
 	nodes []string
-	// target is the rebalance's target map. An old copy only stays reserved if this map assigns its
-	// vbucket to its node. Until the rebalance has chosen a map, target is nil, and all copies on
-	// the joining nodes are reserved.
+	// target is the rebalance's target map. A copy is only protected from deletion if this map
+	// assigns its vbucket to its node. Until the rebalance has chosen a map, target is nil, and all
+	// copies on the joining nodes are protected.
 	target vbmap.Map
 	// stale has the nodes whose copies the last repair has found stale, by vbucket.
 	stale map[uint16][]string
@@ -33,13 +34,12 @@ type reservation struct {
 	marked []string
 }
 
-// Reserve keeps repairs from deleting the reusable old copies on the joining nodes, until
-// [reservations.EndReservations] is called. The nodes are added to those that earlier calls have
-// reserved.
+// Reserve keeps repairs from deleting the reusable copies on the joining nodes, until
+// [reservations.EndReservations] is called. Each call adds nodes, and replaces the rebalance's
+// target map.
 //
-// The argument target is the rebalance's target map, or nil if that isn't known yet. If it is set,
-// a copy is only kept if that map assigns its vbucket to its node. That also applies to the nodes
-// from earlier calls.
+// A copy is only kept if the target map assigns its vbucket to its node. Pass nil to keep all
+// reusable copies while that map isn't known yet.
 func (r *reservations) Reserve(bucket string, joining []string, target vbmap.Map) {
 	r.change(bucket, func(reserved *reservation) {
 		reserved.nodes = lists.Union(reserved.nodes, joining)
@@ -47,8 +47,8 @@ func (r *reservations) Reserve(bucket string, joining []string, target vbmap.Map
 	})
 }
 
-// MarkStale makes all old copies on the given joining nodes count as stale, whatever their seqnos
-// are. It is for nodes that have been away since before the last raise of a maximum TTL.
+// MarkStale forces all old copies on the given joining nodes to be rebuilt. It is for nodes that
+// have missed an increase of a maximum TTL, and whose documents may therefore expire too early.
 func (r *reservations) MarkStale(bucket string, joining []string) {
 	r.change(bucket, func(reserved *reservation) { reserved.marked = lists.Union(reserved.marked, joining) })
 }

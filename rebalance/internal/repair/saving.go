@@ -34,15 +34,11 @@ func appendTail(tails []workercmd.Tail, vb uint16, active, c Copy) []workercmd.T
 	return append(tails, tail)
 }
 
-// saveDiscarded backs up the data that the given decisions would destroy, and must be called before
-// they are carried out. For each copy that is to be deleted, it saves to files the changes that the
-// active lacks.
+// saveDiscarded writes to files the data that the given decisions would destroy. Call it before
+// carrying them out.
 //
-// If it returns true, the decisions are outdated. The caller must then poll and decide again before
-// it changes anything. That happens in two cases:
-//   - The states of copies have changed, because a dead copy can only be read after it has been
-//     made a replica.
-//   - A copy couldn't be saved, and must now be kept.
+// A true result means that the caller must poll and decide again. Either a dead copy was made a
+// replica so that it could be read, or a copy couldn't be saved and must now be kept.
 func (p *poll) saveDiscarded(ctx context.Context, decisions []Decision) (saved bool, err error) {
 	tails := map[string][]workercmd.Tail{}
 	for _, d := range decisions {
@@ -59,10 +55,9 @@ func (p *poll) saveDiscarded(ctx context.Context, decisions []Decision) (saved b
 		case err != nil && agreed:
 			return false, err
 		case err != nil:
-			// It was the repair itself, and not the caller, that chose to discard these copies:
-			// they are restarted actives that have diverged. Since they can't be saved, have the
-			// next round leave their vbuckets unchanged. Don't abort the run, because the clients
-			// of the node's other vbuckets are waiting for it.
+			// Saving has failed, and the caller didn't ask for these copies to be discarded, so
+			// keep them. Don't abort the repair, because clients of the node's other vbuckets are
+			// waiting for it.
 			p.recordFailure(err)
 			p.unsaved, did = append(p.unsaved, node), true
 		}
@@ -90,13 +85,12 @@ func (p *poll) save(ctx context.Context, node string, tails []workercmd.Tail) (s
 	return saved, nil
 }
 
-// Save saves to files the changes that a node has, but that the bucket's actives lack. It deletes
-// nothing. The node must have loaded the bucket, but must not be one of its servers, and must have
-// no active copies. Nothing else may change the bucket meanwhile.
+// Save backs up a node's changes that the bucket's actives lack. It writes them to files, and
+// deletes nothing. The node must still have the bucket loaded, but must have no active copies, and
+// must not be in doc.Servers. Nothing else may change the bucket meanwhile.
 //
-// If vbuckets are given, Save instead saves the node's entire copies of those vbuckets, and ignores
-// all others. The node may then be one of the bucket's servers, as long as it isn't in those
-// vbuckets' chains.
+// If vbuckets are given, Save backs up only those, but in full. In that case the node may be in
+// doc.Servers, as long as it isn't in those vbuckets' chains.
 func (r *Repairer) Save(ctx context.Context, doc store.BucketDoc, node string, whole ...uint16) error {
 	run := r.begin(doc.Name)
 	if err := r.Maps.Check(ctx, doc, nil); err != nil {
@@ -132,9 +126,9 @@ func (r *Repairer) Save(ctx context.Context, doc store.BucketDoc, node string, w
 	isHandedOver := slices.Contains(run.handedOver(), node)
 	for vb, chain := range run.doc.Map {
 		if !differs[vb] || (isHandedOver && len(chain.Members()) == 0) {
-			// There is nothing to save if the active has all the data of the node's copy. Nor is
-			// there if the chain is empty and the node is returning from a planned stop, because
-			// its copy is then going to become the active.
+			// Skip the copy if the active has all its data. Also skip it if the node is back from a
+			// planned stop and the vbucket has no copies in the map, because this copy will be
+			// reused as the active.
 			continue
 		}
 		copies := p.caseOf(uint16(vb)).Copies

@@ -43,10 +43,8 @@ func (r *Repairer) readPurges(ctx context.Context, bucket string, sources map[st
 	return vbs, seqnos
 }
 
-// readSources reads the purge seqno of each active that has a replica that has just caught up,
-// according to the given poll. The replica lacks the tombstones that the active had already purged,
-// so the tracker needs these seqnos before it evaluates the poll: see [insync.Tracker.Sources]. The
-// results are as for [Repairer.readPurges].
+// readSources reads the purge seqnos that [insync.Tracker.Sources] asks for before the given poll
+// is evaluated. The results are as for [Repairer.readPurges].
 func (r *Repairer) readSources(ctx context.Context, bucket string, in insync.Poll) (vbs []uint16, seqnos map[uint16]uint64) {
 	var sources map[string][]uint16
 	record := r.record(bucket)
@@ -65,13 +63,10 @@ func addSource(sources map[string][]uint16, vb int, chain vbmap.Chain) {
 	}
 }
 
-// readTTLs finds the old copies that may have missed the raise of a maximum TTL, and lists them in
-// p.lowerTTLs. In such a copy, some collection has a lower maximum TTL than in the bucket's
-// manifest. A node that can't be asked is treated as if it hadn't answered the poll.
+// readTTLs finds the copies that have missed an increase of a collection's maximum TTL, and lists
+// them in p.lowerTTLs. Such a copy must be rebuilt instead of resuming its stream.
 //
-// It only checks the copies that are about to resume a stream (see [poll.wouldResume]), and that
-// are going to be used: those in a chain, those reserved for a move, and those on the given joining
-// nodes.
+// A node that can't be asked is treated as if it hadn't answered the poll.
 func (p *poll) readTTLs(ctx context.Context, joining []string) {
 	if len(p.doc.Collections) == 0 {
 		return
@@ -108,17 +103,16 @@ func (p *poll) producerOf(vb uint16, node string) string {
 	return vbmap.Undefined
 }
 
-// wouldResume reports whether a node has an old copy of a vbucket, from which a new stream would
-// resume. That is a copy that has data, has no stream yet, and is either outside the chain or not
-// in sync.
+// wouldResume reports whether a node's copy of a vbucket has data but no stream, and may have
+// missed changes. Such a copy must be checked before it resumes: see decision_stale.go.
 func (p *poll) wouldResume(vb uint16, node string) bool {
 	return p.answers[node].Copies[vb].HighSeqno > 0 && p.producerOf(vb, node) == vbmap.Undefined &&
 		isOld(node, p.doc.Map[vb], p.known.Gaps(vb, p.doc.Map[vb]))
 }
 
-// mayBeStale reports whether an old copy may have to be rebuilt from scratch, and so must not get a
-// stream. It replaces [view.isStale] for vbuckets that the repair leaves unchanged. Their copies
-// haven't been compared with the active, so this check looks at the copy alone.
+// mayBeStale reports whether a copy must not get a stream, because it may have missed a purged
+// deletion or an increase of a maximum TTL. Unlike [view.isStale], it needs no comparison with the
+// active, so it works for vbuckets that can't be repaired yet.
 func (p *poll) mayBeStale(vb uint16, node string) bool {
 	if !p.wouldResume(vb, node) {
 		return false

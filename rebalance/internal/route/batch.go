@@ -22,8 +22,8 @@ func (c *Client) Send(ctx context.Context, m *Map, position int, requests []mcbp
 	return m.Scatter(position, requests, func(addr string, batch []mcbp.Packet) ([]mcbp.Frame, error) {
 		w := &call{group: group{kind: Read}, routed: m, addr: addr}
 		answers, err := c.sendTo(ctx, w, batch)
-		// errNewMap means that nothing was sent: a new connection first fetches the node's map, and
-		// that map was newer than m. Most vbuckets are still where m says, so send the requests
+		// errNewMap means that nothing was sent, because a new connection found a newer map on the
+		// node. Most vbuckets are still where m says, so send the same requests to the same node
 		// anyway.
 		if errors.Is(err, errNewMap) {
 			return c.sendTo(ctx, w, batch)
@@ -75,21 +75,17 @@ func (c *Client) Batch(ctx context.Context, m *Map, requests []mcbp.Packet) []mc
 type part struct {
 	group
 	addr string
-	// The field key is normally empty. If another call is using a request's document key, the field
-	// is set to that key. The request then gets a part of its own, so that its wait for the key
-	// doesn't hold up the rest of the batch.
+	// The key field is the request's document key if another call is writing that document, and
+	// otherwise empty. The request thus gets its own goroutine, and can wait without holding up the
+	// rest of the batch.
 	key string
-	// The field behind is set if a request's key is only locked by an earlier batch that has
-	// returned without its replies, for example after a timeout. It is that batch's lock, and
-	// replaces the field key.
-	//
-	// All requests that wait for this lock then form one part, so a retry of the batch needs one
-	// goroutine instead of one for each key. That goroutine sends just the first request, which
-	// waits for the lock. Afterwards it splits the other requests into new parts.
+	// The behind field is the [keyLock] of an earlier, unanswered batch, if only that batch blocks
+	// the request. The key field then stays empty, so that a retried batch waits in one goroutine
+	// instead of one for each document.
 	behind *keyLock
-	// sender spreads a batch's durable writes over several goroutines, so that they are sent in
-	// parallel. [Client.split] numbers the goroutines from 1, and assigns the vbuckets to them in
-	// turn. The field is 0 for non-durable writes.
+	// sender is the number of the goroutine that sends a durable write, starting at 1. It is 0 for
+	// non-durable writes. [Client.split] assigns the vbuckets to these goroutines in turn, so that
+	// durable writes go out in parallel.
 	sender int
 }
 

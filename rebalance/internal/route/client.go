@@ -78,8 +78,8 @@ type Client struct {
 	// nodes holds the state of the writes to each node, by address: the locks on keys, and the
 	// connections for writes. Entries are never removed.
 	nodes map[string]*nodeWrites
-	// closed is set by Close. From then on the client opens no new connections, and no longer keeps
-	// keys locked for writes that haven't been answered when their call returns.
+	// closed is set by Close. From then on the client opens no new connections, and an unanswered
+	// write no longer holds back later writes to its key.
 	closed bool
 	// crash is set if the goroutine that polls for maps has panicked. All further operations then
 	// fail with this error.
@@ -262,11 +262,11 @@ func (c *Client) Attempt(ctx context.Context, routed *Map, addr string, op func(
 	return err
 }
 
-// connect returns a session's connection, and logs in if necessary.
+// connect returns a session's connection, and logs in if necessary. Unless the map is nil, it also
+// calls [Client.checkBucket].
 //
-// If it is given a map, it also verifies that the connection is bound to that map's bucket: see
-// [Client.checkBucket]. If that check fails, connect returns the connection as well as the error.
-// isSilent then reports whether the check has timed out.
+// The boolean result is true if that check has timed out, which suggests that the connection is
+// dead.
 func (c *Client) connect(ctx context.Context, session *session, routed *Map, addr string) (node *kv.Client, isSilent bool, err error) {
 	ctx, cancel := context.WithTimeout(ctx, attemptTimeout)
 	defer cancel()
@@ -319,9 +319,9 @@ func (c *Client) checkBucket(ctx context.Context, session *session, node *kv.Cli
 	return nil
 }
 
-// negotiate asks the node for the client's features, if it has any of its own. A missing feature is
-// usually no error here, because the node will refuse the requests that need it. The exception is
-// collections: a node without that feature would mistake a collection's ID for part of the key.
+// negotiate asks the node to enable the features in c.features. A missing feature is usually no
+// error here, because the node will refuse the requests that need it. The exception is collections:
+// a node without that feature would mistake a collection's ID for part of the key.
 func (c *Client) negotiate(ctx context.Context, node *kv.Client) error {
 	if c.features == nil {
 		return nil

@@ -82,8 +82,8 @@ func (c *Client) newSession(endpoint kv.Endpoint) *session {
 	return s
 }
 
-// closeIdleLanes disconnects the lanes that have been idle for idleTimeout. It spares the first
-// lane of each kind, so that an occasional write needs no login.
+// closeIdleLanes closes the write connections that have been idle for idleTimeout. It keeps one
+// connection for each [Kind] of write, so that an occasional write needs no login.
 func (c *Client) closeIdleLanes() {
 	c.mu.Lock()
 	defer c.mu.Unlock()

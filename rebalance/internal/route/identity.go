@@ -96,8 +96,8 @@ const surveyInterval = time.Second
 // one.
 func (c *Client) resolveDispute(ctx context.Context) {
 	if deadline, ok := ctx.Deadline(); ok && time.Until(deadline) < fetchTimeout {
-		// ctx ends too soon for the nodes to answer. Leave the decision to [Client.poll], which
-		// calls this method periodically.
+		// ctx ends too soon for the nodes to answer. [Client.poll] calls this method periodically,
+		// and will resolve the dispute later.
 		return
 	}
 	c.mu.Lock()

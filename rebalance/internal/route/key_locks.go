@@ -5,22 +5,22 @@ import (
 	"time"
 )
 
-// This file decides when a call may write its keys, and so keeps writes in the order that the
-// package's documentation promises. Each key has a queue of locks. A lock waits until it is first
-// in that queue, and then for a lane. Only then are its calls sent.
+// This file keeps the writes to each key in the order that the package's documentation promises. A
+// [call] requests a [keyLock], and each key has a queue of these requests. A lock is granted once
+// it is first in the queue and a connection is available. The call may then send its writes.
 
 // nodeWrites is the state of the client's writes to one node. The client's mutex guards it, and
 // all its locks and lanes.
 type nodeWrites struct {
-	// lanes has the connections for writes: a pool of fixed size for each [Kind] of write. The
-	// entry for reads is empty.
+	// lanes has a fixed-size pool of connections for each [Kind] of request, except that [Read] has
+	// none.
 	lanes [kinds][]*lane
-	// keys has the queue of locks for each key that is in use. A lock stays in the queues of all
-	// its keys until its last call is released. No queue is empty, and the first lock of a queue is
-	// never in the phase awaitingKeys.
+	// keys has a queue for each key that is in use. A [keyLock] is in the queues of all its keys
+	// from when it is requested until it is released.
+	//
+	// No queue is empty, and its first entry is never in the phase [awaitingKeys].
 	keys map[string][]*keyLock
-	// waiting has the locks in the phase awaitingLane, by group, in the order in which they will
-	// get their lanes.
+	// waiting has a queue for each [group], with the lock requests that still need a connection.
 	waiting map[group][]*keyLock
 }
 
@@ -30,22 +30,21 @@ type nodeWrites struct {
 // Several calls to the same key may share a lock. They then all use the same connection, so the
 // node executes them in order.
 type keyLock struct {
-	// call is the call that created the lock. Any other calls that share the lock write the same
-	// key, and are of the same [Kind].
+	// call is the [call] that created the lock. Later calls may join it in order to pipeline their
+	// writes, if they have the same key and [Kind].
 	*call
 	// phase only moves forward.
 	phase phase
-	// lane is the connection on which the lock's writes are sent. It is nil until one has been
+	// lane is the connection that the holders of the lock must use. It is nil until one has been
 	// assigned, and never changes after that.
 	lane *lane
 	// calls is the number of calls that share the lock, whether or not it has been granted. A call
 	// that has returned, for example after a timeout, still counts until its writes are answered.
 	// When the number drops to 0, the lock is released.
 	calls int
-	// callsInDoubt counts the lock's calls that have returned without an answer. The node may still
-	// execute their writes. So while the count is above 0, no other lock may get ahead of this one
-	// in a key's queue. Otherwise a later write could be executed first, and then be overwritten by
-	// the unanswered one.
+	// callsInDoubt counts the holders of the lock that have given up waiting for a reply. The node
+	// may still execute their writes. So while the count is above 0, no later write to the key may
+	// go first, because it could be overwritten.
 	callsInDoubt int
 	// granted is closed when the phase becomes writing.
 	granted chan struct{}
@@ -55,35 +54,36 @@ type keyLock struct {
 type phase uint8
 
 const (
-	// awaitingKeys means that the lock is queued behind another lock on the same key. That only
-	// happens to a lock with a single key, because a lock with several keys is only created if they
-	// are all free.
+	// awaitingKeys means that the lock request is queued behind another one for the same key. This
+	// only happens with a single key, because [nodeWrites.enqueue] refuses a request for several
+	// keys if any of them is busy.
 	awaitingKeys phase = iota
-	// awaitingLane means that the lock has reached the front of the queue of each of its keys, and
-	// is waiting for a [lane] on which to send its writes.
+	// awaitingLane means that the keys are available, but that no connection is free for the writes
+	// yet.
 	awaitingLane
-	// overtaken means that the lock has its connection, but must wait for its key again. While it
-	// was waiting for the connection, non-durable writes to the key were allowed to go first, and
-	// they have yet to finish. No further writes may go first now, so that the lock doesn't starve.
+	// overtaken means that a connection has been assigned, but that non-durable writes to the key
+	// went first during the wait for it, and have yet to finish. To prevent starvation, no further
+	// writes may go first.
 	overtaken
-	// writing means that the lock is granted, and that its calls may send their requests.
+	// writing means that the lock is granted, so its holders may send their writes.
 	writing
 )
 
 // isBusy reports whether any call holds key or waits for it.
 func (n *nodeWrites) isBusy(key string) bool { return len(n.keys[key]) > 0 }
 
-// isFirst reports whether a lock is at the front of the queues of its keys. A lock with several
-// keys always is: it starts at the front, and no other lock ever gets ahead of it.
+// isFirst reports whether a [keyLock] is at the front of the queues of its keys. That is always so
+// for a lock on several keys, which is only created if all of them are free, and is never
+// overtaken.
 func (n *nodeWrites) isFirst(lock *keyLock) bool {
 	return len(lock.keys) != 1 || n.keys[lock.keys[0]][0] == lock
 }
 
-// enqueue requests a lock on the keys of the call w, and returns the lock that w must wait for.
-// That is either a new lock, or an existing one that w shares. It may be granted already.
+// enqueue requests a lock on the keys of the call w, and returns the [keyLock] to wait for. The
+// lock may be granted already, and may be shared with other calls: see [call.lockToShare].
 //
-// enqueue returns nil if w has several keys, and another call holds or waits for one of them. The
-// caller then splits its batch, so that the writes to the free keys needn't wait for the busy key.
+// A call with several keys never waits for them. If any of them is busy, enqueue returns nil, and
+// the caller splits its batch so that the other writes can go ahead.
 func (n *nodeWrites) enqueue(w *call) *keyLock {
 	at := 0
 	if len(w.keys) == 1 {
@@ -106,12 +106,8 @@ func (n *nodeWrites) enqueue(w *call) *keyLock {
 	return lock
 }
 
-// placeIn returns the index at which a call joins the queue of locks for its key. Normally that is
-// the end of the queue.
-//
-// But a call may jump ahead of certain locks: see [call.mayPassLockWithoutLane] and
-// [call.mayPassCallback]. It then goes in front of the earliest such lock that it can reach without
-// passing any other lock that has been granted.
+// placeIn returns the index at which a call joins the queue for its key. Normally that is the end,
+// but [call.mayPassLockWithoutLane] and [call.mayPassCallback] let some calls jump ahead.
 func (w *call) placeIn(queue []*keyLock) int {
 	at := len(queue)
 	for i, lock := range slices.Backward(queue) {
@@ -125,60 +121,47 @@ func (w *call) placeIn(queue []*keyLock) int {
 	return at
 }
 
-// mayPassLockWithoutLane reports whether the call w may go ahead of a lock in its key's queue,
-// because that lock is still waiting for a [lane]. It may if w is a plain write, and the lock is
-// for a durable write or a callback.
+// mayPassLockWithoutLane reports whether w is a [PlainWrite] that may overtake another [Kind] of
+// write, which is still waiting for a connection.
 //
-// Each kind of write has its own lanes. If a replica is dead, the lanes for durable writes and
-// callbacks can stay busy for a long time. A plain write needs no replica, so it shouldn't be held
-// up by that.
+// A dead replica can keep the connections for those other kinds busy for a long time. A PlainWrite
+// needs no replica and has separate connections, so it shouldn't have to wait too.
 func (w *call) mayPassLockWithoutLane(lock *keyLock) bool {
 	return w.kind == PlainWrite && lock.kind != PlainWrite && lock.phase == awaitingLane
 }
 
-// mayPassCallback reports whether the call w may jump ahead of a lock that running callbacks hold
-// (see [Callback]).
-//
-// It may not if one of those callbacks has already returned with unanswered writes, because those
-// must be executed before w. Otherwise they are all concurrent with w, so either order is correct.
-// w then goes first in three cases:
-//   - w was made from inside a callback, with the callback's context. If w waited, it could
-//     deadlock with its own caller.
-//   - w is a single non-durable write. The node may refuse it while a callback's durable write to
-//     the key is pending, but it is then simply retried.
-//   - The callbacks haven't used their connection for a while. One of them may have made w with a
-//     different context, and be waiting for it.
+// mayPassCallback reports whether the call w may write a key although a running [Callback] holds
+// the lock on it. The two are concurrent, so either order is correct.
 func (w *call) mayPassCallback(lock *keyLock) bool {
+	// The unanswered writes of a callback that has already returned must be executed before w.
 	isRunningCallback := lock.kind == Callback && lock.phase == writing && lock.callsInDoubt == 0
+	// The node may refuse such a write while a durable one is pending, but it is then retried.
 	isSinglePlainWrite := w.kind == PlainWrite && !w.isBatch
+	// If w comes from inside the callback, waiting would deadlock. That can't always be detected,
+	// so it is also assumed once the callback has stopped using its connection.
 	return isRunningCallback && (w.isNested || isSinglePlainWrite || lock.lane.isUnused())
 }
 
-// lockToShare returns a lock that a call can share instead of creating its own, or nil. It chooses
-// among the given locks, which are ahead of the call in its key's queue.
-//
-// It searches from the back of the queue, and may skip locks that are themselves still waiting for
-// the key. Their writes haven't been sent, so it doesn't matter whether this call is executed
-// before or after them. The search ends at any other lock that can't be shared.
+// lockToShare returns a [keyLock] that the call can join instead of creating its own, or nil. It
+// chooses among the given locks, which are ahead of the call in the queue for its key.
 func (w *call) lockToShare(ahead []*keyLock) *keyLock {
 	for _, lock := range slices.Backward(ahead) {
 		if lock.canBeSharedBy(w, len(ahead) == 1) {
 			return lock
 		}
 		if lock.phase != awaitingKeys {
+			// Only skip calls that are still waiting for the key. They have sent nothing, so w may
+			// be executed before them.
 			break
 		}
 	}
 	return nil
 }
 
-// canBeSharedBy reports whether a call with a single key may share the lock. Calls that share a
-// lock are pipelined on one connection. So a durable write never shares, because nothing may be
-// sent behind it on its connection.
+// canBeSharedBy reports whether a call with a single key may join the lock, and so pipeline its
+// write on the same connection. A durable write never may, because it needs a connection to itself.
 //
-// Once the lock has its connection, a call may only join if no other lock is queued between them,
-// which the caller reports in isAlone. Otherwise a steady stream of new calls could keep the lock
-// in use for ever, and starve the locks behind it.
+// isAlone says whether this lock is the only one ahead of the call in the queue.
 func (lock *keyLock) canBeSharedBy(w *call, isAlone bool) bool {
 	isCompatible := lock.kind == w.kind && lock.kind != DurableWrite && len(lock.keys) == 1
 	if !isCompatible || lock.calls >= maxCalls {
@@ -187,15 +170,13 @@ func (lock *keyLock) canBeSharedBy(w *call, isAlone bool) bool {
 	if lock.lane == nil {
 		return true
 	}
+	// Don't join while others are queued, or a steady stream of new calls could starve them.
 	return isAlone && lock.lane.takesMore()
 }
 
-// overtake checks whether a waiting call may now jump ahead in its key's queue, and moves it if so.
-// For example, a callback that holds the key may have stopped using its connection since the call
-// was queued: see [call.placeIn].
-//
-// It returns the lock that the call must wait for from now on. If the call hasn't moved, that is
-// the lock that it had before.
+// overtake moves a waiting call forward in the queue for its key, if [call.placeIn] now allows
+// that. It returns the [keyLock] that the call must wait for from now on, which may be the same as
+// before.
 func (n *nodeWrites) overtake(w *call, lock *keyLock) *keyLock {
 	if lock.phase != awaitingKeys {
 		return lock
@@ -231,7 +212,7 @@ func (n *nodeWrites) advance(lock *keyLock) {
 	}
 }
 
-// grant lets the lock's calls send their requests.
+// grant marks the lock as held, and wakes the calls that are waiting for it.
 func (lock *keyLock) grant() {
 	lock.phase = writing
 	close(lock.granted)
@@ -261,8 +242,8 @@ func (n *nodeWrites) assignLanes(g group) {
 	}
 }
 
-// release ends one call's share in a lock, whether or not the lock was granted. If that was the
-// last call, the lock's keys and its connection are passed on to the locks that wait for them.
+// release removes one [call] from those that hold or await a [keyLock]. After the last one, the
+// keys and the connection become available to other calls.
 func (n *nodeWrites) release(lock *keyLock) {
 	lock.addCalls(-1)
 	if lock.calls > 0 {
@@ -293,22 +274,20 @@ func (n *nodeWrites) release(lock *keyLock) {
 // first-come-first-served queue, each write would be sent just before its deadline, and nearly all
 // would fail.
 //
-// It is called on a lock that is being released, and does nothing unless that lock was granted to a
-// durable write. It skips the durable writes at the front of the given queue that have too little
-// time left, and moves the next lock ahead of them. Only locks in the given phase are reordered,
-// which is safe because they have sent nothing yet.
-//
-// A write has too little time left if that time is less than 1.25 times what the finished write
-// took. A higher factor would delay writes that could still succeed, and so make them fail.
+// So when a durable write releases its lock, the first write in the queue that can still meet its
+// deadline moves to the front.
 func (lock *keyLock) passOverLateWrites(queue []*keyLock, waiting phase) {
 	if wasDurableWrite := lock.kind == DurableWrite && lock.phase == writing; !wasDurableWrite {
 		return
 	}
+	// Expect a write to take as long as the last one, plus a quarter. A larger margin would pass
+	// over writes that could still succeed.
 	needed := time.Now().Add(lock.lane.took + lock.lane.took/4)
 	i := slices.IndexFunc(queue, func(other *keyLock) bool {
 		isLate := other.kind == DurableWrite && !other.deadline.IsZero() && other.deadline.Before(needed)
 		return !isLate || other.phase != waiting
 	})
+	// Reordering these writes is safe, because none of them has been sent.
 	if i > 0 && queue[i].phase == waiting {
 		next := queue[i]
 		copy(queue[1:], queue[:i])

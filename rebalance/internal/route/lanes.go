@@ -16,35 +16,35 @@ import (
 // Engines also offer unordered execution, but that would not be enough. It stops at 32 waiting
 // requests, and it would reorder the requests of a batch.
 
-// Kind says what a request may do, and so which connections it uses.
+// Kind classifies requests by how they can block a connection. Each kind has separate connections,
+// so that slow requests don't hold up fast ones.
 type Kind uint8
 
 const (
 	// Read changes nothing, so it is safe to repeat if it gets no answer.
 	Read Kind = iota
-	// PlainWrite asks for no durability. Many of them are pipelined on one lane.
+	// PlainWrite asks for no durability. Many such writes are pipelined on one connection.
 	PlainWrite
 	// DurableWrite is a single request that may wait inside the engine, usually for replicas. It
-	// has its lane to itself.
+	// has a connection to itself.
 	DurableWrite
-	// Callback is a caller's function that gets the connection. The function may send any requests,
-	// and may change the connection's features. Even if it reports success, some of its requests
-	// may still be unanswered.
+	// Callback is the kind for an operation that lends a connection to a function of the caller.
+	// That function may send any requests, and may change the connection's features. It may also
+	// report success before all of its requests are answered.
 	Callback
 	kinds
 )
 
-// maxLanes is how many connections the client may open to one node for each kind of write. They add
-// up to a little less than the promised limit of 100 connections per node, which leaves room for
-// reads and for [Client.nodeList].
+// maxLanes is how many connections the client may open to one node for each [Kind] other than
+// [Read]. Package kvclient documents a limit of 100 connections per node, and the total leaves room
+// for reads and for [Client.nodeList].
 var maxLanes = [kinds]int{PlainWrite: 12, DurableWrite: 48, Callback: 36}
 
 const (
-	// maxCalls limits how many calls may share one lock, or one connection (lane).
+	// maxCalls limits how many calls may share one [keyLock] or one [lane].
 	//
-	// A lane can still end up with almost twice as many, if it is just below the limit when a full
-	// lock is assigned to it. All those calls may time out, and package kv closes a connection with
-	// too many abandoned requests. So package kv's limit for that must be more than twice maxCalls.
+	// The calls of a keyLock all join a lane at once, so a connection can have almost twice this
+	// many. Package kv must tolerate that many timed-out requests without closing the connection.
 	maxCalls = 2000
 	// baseStallTimeout is how long a busy lane may go without an answer before it counts as
 	// stalled, so that new writes avoid it.
@@ -58,9 +58,9 @@ const (
 // replica doesn't hold up the calls that don't need it.
 type group struct {
 	kind Kind
-	// waitsFor has the addresses of the other nodes that could delay the call. Usually these are
-	// the vbucket's first two replicas. For a write that is sent to the destination of a move, it
-	// is the node that is taking the vbucket over. The array is empty for non-durable writes.
+	// waitsFor has the addresses of the nodes that a write may have to wait for. These are the
+	// vbucket's first two replicas or, for a write that is forwarded during a move, the move's
+	// destination. It is empty for a [PlainWrite].
 	waitsFor [2]string
 }
 
@@ -75,16 +75,18 @@ type lane struct {
 	// next five. On a slow link, all connections would otherwise look stalled, so the client would
 	// open many, and they would only slow each other down.
 	stallTimeout time.Duration
-	// The field group says which [group] of calls is using this connection. Calls of different
-	// groups never use it at the same time. The value has no meaning while the connection is idle.
+	// The group field is the [group] of the calls that are using this connection. Keeping groups
+	// apart stops a dead replica from delaying unrelated writes. The value has no meaning while the
+	// connection is idle.
 	group group
-	// calls is the number of calls that are using this connection, including those that have
-	// returned with unanswered writes. The lane is idle if the number is 0, and busy otherwise.
+	// calls is the number of calls that are using this connection, or 0 if it is idle. A [call]
+	// that has timed out counts until its writes are answered.
 	//
-	// The client only closes a busy connection after doubtTimeout. Closing it unlocks the keys of
-	// its unanswered writes, although the node may still execute them.
+	// The client only closes a busy connection after doubtTimeout, because the node could still
+	// execute those writes, and overwrite later ones.
 	calls int
-	// keysInDoubt is the total number of keys of the lane's calls that are in doubt.
+	// keysInDoubt counts the keys with unanswered writes on this connection whose callers have
+	// stopped waiting.
 	keysInDoubt int
 	// since is when the lane last changed from idle to busy, or from busy to idle.
 	since time.Time
@@ -105,11 +107,7 @@ func (l *lane) addCalls(count int) {
 }
 
 // isSilent reports whether the connection has been in use for the given period without any reply
-// from the node.
-//
-// The result is false while it is still connecting or logging in. Moving writes to another
-// connection wouldn't help then, because that one would log in no faster. But it is true if the
-// connection has broken, and writes from before the break still count as unanswered.
+// from the node. New writes avoid such a connection.
 func (l *lane) isSilent(period time.Duration) bool {
 	if time.Since(l.since) < period {
 		return false
@@ -117,12 +115,13 @@ func (l *lane) isSilent(period time.Duration) bool {
 	if checked := l.checked.Load(); checked != nil && checked.conn.Err() == nil {
 		return time.Since(checked.conn.LastAnswer()) >= period
 	}
+	// The connection is either broken or still being set up. A slow login doesn't count, because
+	// another connection would be no faster. Unanswered writes from before a break do count.
 	return l.keysInDoubt > 0
 }
 
-// isUnused reports whether the callbacks on this lane have stopped using its connection. That is so
-// if none of their requests is waiting for an answer, and no answer has arrived for
-// baseStallTimeout.
+// isUnused reports whether a connection that is lent to a [Callback] has gone quiet: no request is
+// pending, and no answer has arrived for baseStallTimeout.
 func (l *lane) isUnused() bool {
 	checked := l.checked.Load()
 	return checked != nil && l.isSilent(baseStallTimeout) && checked.conn.WaitingSince().IsZero()
@@ -139,23 +138,22 @@ func (l *lane) isOverdue(usual time.Duration) bool {
 	return !since.IsZero() && time.Since(since) >= max(baseStallTimeout, 4*checked.roundTrip, 4*usual)
 }
 
-// takesMore reports whether a busy lane may get another call.
+// takesMore reports whether a connection that is already in use can take another [call].
 func (l *lane) takesMore() bool {
 	switch {
 	case l.group.kind == DurableWrite, l.calls >= maxCalls:
 		return false
-	// Callbacks may hold a connection without sending anything, so a lack of replies proves
-	// nothing. The connection only counts as stalled if a callback has also returned with
-	// unanswered writes.
+	// A [Callback] may hold a connection without sending anything, so a lack of replies proves
+	// nothing, unless some writes are known to be unanswered.
 	case l.group.kind == Callback:
 		return l.keysInDoubt == 0 || !l.isSilent(baseStallTimeout)
 	}
 	return !l.isSilent(l.stallTimeout)
 }
 
-// load ranks the busy connections for [nodeWrites.choose], which prefers the lowest value. It is
-// the number of calls on the connection. One that has stopped getting replies ranks last, because a
-// callback on it may be waiting for a dead replica.
+// load ranks the busy connections for [nodeWrites.choose], which prefers the lowest value. A
+// connection that has stopped getting replies ranks last, because it may be blocked by a write that
+// waits for a dead replica.
 func (l *lane) load() int {
 	if l.isSilent(baseStallTimeout) {
 		return maxCalls + l.calls
@@ -163,12 +161,10 @@ func (l *lane) load() int {
 	return l.calls
 }
 
-// choose returns the connection (the [lane]) on which to send a call, or nil if the call has to
-// wait for one.
+// choose returns the connection on which to send a [call], or nil if the call has to wait for one.
 //
-// A single non-durable write takes the first lane that is idle or has room (see [lane.takesMore]),
-// so one connection is usually enough for such writes. Any other call prefers an idle lane. Failing
-// that, it takes the least loaded lane that has room, and that is serving the call's own [group].
+// Non-durable writes outside a batch take the first connection with room, so that one is usually
+// enough for them. All other calls prefer an idle connection.
 func (n *nodeWrites) choose(w *call) *lane {
 	pool := n.lanes[w.kind]
 	if w.kind == PlainWrite && w.isBatch {
@@ -176,8 +172,8 @@ func (n *nodeWrites) choose(w *call) *lane {
 		pool = pool[1:]
 	}
 	var idle, shortest *lane
-	// spare is the number of idle lanes, minus the number of lanes that w's group is already using.
-	// The group may only take another lane if this is positive: see below.
+	// spare is the number of idle connections, minus the number that w's [group] is using.
+	// Requiring it to be positive keeps one group from taking the whole pool.
 	spare := 0
 	for _, l := range pool {
 		switch {
@@ -191,9 +187,9 @@ func (n *nodeWrites) choose(w *call) *lane {
 			}
 		}
 	}
-	// A group only gets another lane while it uses fewer lanes than are idle. So a group whose
-	// writes hang, for example on a dead replica, takes only about half of the available lanes, and
-	// leaves the rest to the others.
+	// A [group] only gets another connection while it uses fewer than are idle. So if its writes
+	// hang, for example on a dead replica, about half of the available connections remain for other
+	// writes.
 	if spare > 0 {
 		return idle
 	}
@@ -217,18 +213,16 @@ func (n *nodeWrites) maybeLost(l *lane, kind Kind) bool {
 	})
 }
 
-// usualWait estimates how long a write of the given kind may block inside a healthy node. The
-// result is 0 for non-durable writes, which wait for neither replicas nor disks. For durable writes
-// and callbacks, it is the longest time for which one of their connections has recently been busy
-// without a break.
-//
-// Such a measurement expires after four times its own length. Otherwise one long stall would raise
-// the estimate for good, and the client would be slow to notice lost connections.
+// usualWait estimates how long a request of the given [Kind] may block inside a healthy node. A
+// connection stays busy while a request blocks, so the estimate is the longest recent busy period
+// of any connection for that kind.
 func (n *nodeWrites) usualWait(kind Kind) (longest time.Duration) {
 	if kind == PlainWrite {
 		return 0
 	}
 	for _, l := range n.lanes[kind] {
+		// Let measurements expire. Otherwise one long stall would raise the estimate for good, and
+		// the client would be slow to notice lost connections.
 		if time.Since(l.finished) < 4*l.took {
 			longest = max(longest, l.took)
 		}
@@ -236,8 +230,8 @@ func (n *nodeWrites) usualWait(kind Kind) (longest time.Duration) {
 	return longest
 }
 
-// closeIdle closes the connections that have been idle for at least the given period. In each pool,
-// it spares the given number of connections at the start.
+// closeIdle closes the connections that have been idle for at least the given period. It skips the
+// first few connections of each pool, as many as the caller asks to keep.
 func (n *nodeWrites) closeIdle(period time.Duration, keep int) {
 	for _, pool := range n.lanes[PlainWrite:] {
 		for _, l := range pool[keep:] {
