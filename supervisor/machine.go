@@ -397,8 +397,8 @@ func (m *machine) setState(c *child, s state) {
 }
 
 // do appends an action of the given kind to m.actions, and returns a pointer through which the
-// caller sets the other fields. This avoids passing the large action struct by value, for which the
-// small stack of a previously idle goroutine has no room.
+// caller sets the other fields. Passing the large action struct by value would force the
+// goroutine's small stack to grow.
 func (m *machine) do(kind actionKind) *action {
 	n := len(m.actions)
 	m.actions = slices.Grow(m.actions, 1)[:n+1]
@@ -609,8 +609,9 @@ func (m *machine) handleDeath(c *child, reason error) {
 	}
 }
 
-// hasSignificantChild reports whether a significant child has a process, or is waiting for its own
-// restart. As in OTP, children that are down because of a sibling do not count.
+// hasSignificantChild reports whether any child that is marked as Significant is running, or is
+// waiting to be restarted after its own exit. As in OTP, a child that was stopped only to be
+// restarted along with a sibling doesn't count.
 func (m *machine) hasSignificantChild() bool {
 	for c := range m.children.newest() {
 		if c.spec.Significant && c.state != stopped {

@@ -305,8 +305,9 @@ func stopAndWait(c *actors.Context, pid *actors.PID, how Shutdown) {
 		}
 	}
 	c.Exit(pid, actors.Killed)
-	// Wait for the child to die, which normally happens at once. But if the supervisor itself has
-	// been killed, its kill signal has no effect, so stop waiting in that case too.
+	// Wait for the child to die, which normally happens at once. But a dead process can't send
+	// signals, so the child survives if the supervisor has just been killed. Stop waiting in that
+	// case too.
 	select {
 	case <-pid.Done():
 	case <-c.Ctx().Done():

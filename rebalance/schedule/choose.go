@@ -3,19 +3,10 @@ package schedule
 import "slices"
 
 // Next returns all moves that may start now, in the order in which to start them. From then on, the
-// schedule treats them as in flight. Moves of vbuckets without an active come first and ignore the
-// limits, because they have no data to copy.
+// schedule treats them as in flight.
 //
-// The other moves are ranked by a score, which favours the nodes with the most work left. Next
-// keeps picking the best move that the limits allow. Two shortcuts save it from scoring every move
-// for every pick:
-//
-//   - It only considers moves on nodes that have regained capacity since the last call. All other
-//     moves were blocked then, and still are.
-//   - After a pick, it only rescores the best remaining move. Starting a move never raises the
-//     score of another, so if the best score is unchanged, it is still the best. (Starting a move
-//     does bring its nodes closer to a compaction, which the score favours. But it also adds a
-//     backfill on those nodes, and the penalty for that is greater.)
+// Moves of vbuckets without an active come first and ignore the limits, because they have no data
+// to copy. Among the other moves, Next prefers those on the nodes with the most work left.
 func (s *Schedule) Next() []Move { return s.NextFew(s.left) }
 
 // NextFew is like [Schedule.Next], but limits how many moves are started. It picks the moves that
@@ -26,6 +17,8 @@ func (s *Schedule) NextFew(most int) []Move {
 	most += len(started)
 	s.round++
 	s.queue = s.queue[:0]
+	// Only consider the nodes that have regained capacity since the last call. All other moves were
+	// blocked then, and still are.
 	for _, number := range s.fresh {
 		s.nodes[number].fresh = false
 		if !s.full[number] {
@@ -45,6 +38,9 @@ func (s *Schedule) NextFew(most int) []Move {
 			s.queue.pop()
 			continue
 		}
+		// Only the best move needs a new score, because starting a move never raises the score of
+		// another. It can raise candidate.compaction, but then lowers candidate.idle, which ranks
+		// higher.
 		score := s.score(top.group)
 		if score != top {
 			s.queue.replace(score)
@@ -166,22 +162,21 @@ func (s *Schedule) start(index int) Move {
 // [group] of similar moves, and holds their score. Scores are compared field by field, in the order
 // of the fields below, and the higher score starts first.
 type candidate struct {
-	// bottleneck gives priority to the node with the most work left. Of all nodes in this move's
-	// backfill, take the one with the most waiting moves: bottleneck is the number of those moves.
+	// bottleneck favours moves that involve the busiest nodes. It is the largest number of waiting
+	// moves on any node that takes part in this move's backfill.
 	bottleneck int
-	// connections gives priority to moves whose replication connections are idle. It is 0 minus the
-	// number of backfills already running from the move's old active to the nodes that get its new
-	// copies.
+	// connections favours moves over idle replication connections. Each backfill that is already
+	// running on one of this move's connections lowers the score by 1.
 	connections int
 	// spread favours moves that change the active, and among these, moves to nodes that are
 	// currently receiving few actives.
 	spread int
-	// idle gives priority to moves on idle nodes. It starts at 0, and drops by 1 for each backfill
-	// that is already running on one of the nodes in this move's backfill.
+	// idle favours moves between idle nodes. Each backfill that is already running on this move's
+	// source or destination nodes lowers the score by 1.
 	idle int
-	// compaction gives priority to nodes that will soon be due for a compaction, which happens
-	// after a fixed number of takeovers. The fewer takeovers the old and the new active have left
-	// until then, the higher the value. It is 0 if the move doesn't change the active.
+	// compaction favours moves that complete a node's batch of takeovers, after which the node can
+	// be compacted. The score is higher the closer the old and new active are to the end of their
+	// batches. It is 0 if the active doesn't change.
 	compaction int
 	// vb breaks ties.
 	vb    int

@@ -97,27 +97,26 @@ type partner struct {
 	groups []member
 }
 
-// member is an element of the list in a [partner]. It points to a [group] of moves, and caches the
-// numbers of that group's remaining nodes. So the search can see that one of those nodes is busy
-// without the cost of loading the group from memory.
+// member refers to a [group] of moves from a [partner]. It repeats some of the group's node
+// numbers, so that [Schedule.collect] can skip a group with a busy node without loading the group
+// from memory.
 type member struct {
 	group int32
-	// others lists the rest of the nodes in the group's backfill. It leaves out the node that owns
-	// the index, and the node under which the group is indexed. Unused elements are -1 (the
-	// constant nobody). Three elements are enough for chains of up to four nodes.
+	// others lists the nodes that the moves need for their backfill, apart from the two that the
+	// enclosing [partner] stands for. Unused elements are -1 (the constant nobody). Three elements
+	// are enough for chains of up to four nodes.
 	others [3]int32
 }
 
 const nobody = -1
 
-// introduce adds a new group of moves to the index of every node in the group's backfill. Those
-// indexes are keyed by a second node that the backfill needs: see [partner].
-//
-// In the old active's index, the key is the next node in g.backfill, if there is one. In the
-// indexes of all other nodes, the key is the old active.
+// introduce registers a new [group] of moves with every node that takes part in its backfill. This
+// lets [Schedule.collect] find the moves when one of those nodes has capacity again.
 func (s *Schedule) introduce(index int) {
 	g := &s.groups[index]
 	for i, number := range g.backfill {
+		// Choose the second node for the [partner]: the old active, or for the old active itself,
+		// the next node in g.backfill.
 		other := g.from
 		if i == 0 {
 			other = nobody
@@ -154,8 +153,8 @@ func (s *Schedule) partner(number, other int) *partner {
 type groupKey struct {
 	from, to int
 	added    [4]int32
-	// more is the overflow of the array above, for a move that builds more than four copies. It has
-	// the numbers of the remaining nodes, as a string so that the key stays comparable.
+	// more holds any nodes that don't fit into the field groupKey.added. It is a string rather than
+	// a slice, so that the struct can be a map key.
 	more string
 }
 

@@ -29,11 +29,11 @@ type Limits struct {
 	//   - If the moves only reorder chains, and so copy no data, it runs up to 6 on each node.
 	BackfillsPerNode int
 	// MovesPerNode is the most moves in flight that may have the same node as their old or new
-	// active; 0 means 64.
+	// active. If it is 0, a [Schedule] on its own allows 64. The rebalance package allows 512,
+	// because most moves in flight are only waiting for disks.
 	//
-	// If you leave it at 0, the rebalance package uses 512 instead, because most moves in flight
-	// are only waiting for disks. If you leave BackfillsPerNode at 0 as well, that package also
-	// rebuilds the replicas of nearly empty vbuckets in batches, of up to 512 vbuckets per node.
+	// If BackfillsPerNode is 0 too, that package rebuilds the replicas of nearly empty vbuckets in
+	// batches of up to 512 per node.
 	MovesPerNode int
 	// MovesPerCompaction is how many moves of actives a node may take part in before it has to be
 	// compacted: see [Schedule.Compactions]. Such compactions are only needed if the nodes have
@@ -43,9 +43,8 @@ type Limits struct {
 
 // These are the defaults of [Limits].
 //
-// compactionGroup stands in for MovesPerCompaction if that is 0. No node is compacted then, but the
-// value is still needed to order the moves: their priority depends on how close each node is to its
-// next compaction.
+// compactionGroup only affects the order of the moves. If compaction is turned off, moves are still
+// ranked as if MovesPerCompaction had this value.
 const (
 	defaultBackfills = 4
 	defaultMoves     = 64
@@ -106,8 +105,8 @@ type Schedule struct {
 type node struct {
 	// waiting counts the moves that have yet to start and will need this node for their backfill.
 	waiting int
-	// backfills and moves count the node's backfills and moves in flight. towards counts the moves
-	// in flight that make the node an active, including those of lost vbuckets.
+	// These fields count work in flight: the backfills that involve the node, the moves that have
+	// it as their old or new active, and the moves that bring it a new active.
 	backfills, moves, towards int
 	// handovers counts the waiting moves that will transfer an active to or from this node.
 	handovers int
@@ -115,12 +114,12 @@ type node struct {
 	// has to be compacted.
 	countdown  int
 	compacting bool
-	// initial and remaining measure the node's progress, for [Schedule.Progress]. They count all
-	// its planned moves and its unfinished moves, respectively. Each move is counted once for its
-	// old active and once for its new active, even if those are the same node.
+	// initial and remaining count the node's planned and unfinished moves, for [Schedule.Progress].
+	// A move counts for both its old and its new active. So if it only changes replicas, it counts
+	// twice for the same node.
 	initial, remaining int
-	// partners is an index of the waiting moves that need this node for their backfill. It is keyed
-	// by a second node that the moves need: see [partner].
+	// partners lists the waiting moves that need this node for their backfill. Moves in the same
+	// element also have another node in common: see [partner].
 	partners []partner
 	// places maps a node number to the position of that node's entry in the partners slice. It is
 	// only used while [New] builds the schedule.
@@ -128,9 +127,9 @@ type node struct {
 	fresh  bool
 }
 
-// flight describes a move that has started. It normally refers to the [group] that the move came
-// from. The move of a vbucket that had no active belongs to no group. Its group field is then
-// noGroup, and its to field has the number of the new active.
+// flight describes a move that has started. Its nodes are normally found through the move's
+// [group]. If the vbucket had no active, flight.group is noGroup, and flight.to identifies the new
+// active.
 type flight struct {
 	group, to   int
 	backfilling bool

@@ -83,9 +83,7 @@ func Restore(ctx context.Context, r io.Reader, s Store) error {
 	if found, err := s.List(ctx, ""); err != nil || len(found) > 0 {
 		return cmp.Or(err, ErrNotEmpty)
 	}
-	// The key with the schema version is written last. So an interrupted restore leaves a store
-	// that has entries, but no schema version. Such a store can't be opened, and Restore refuses it
-	// too until [RemoveUnfinished] has emptied it.
+	// Load the backup into a temporary store, to check and read it before anything is written.
 	from := NewMemory()
 	defer func() { _ = from.Close() }() // it is in memory
 	for _, entry := range entries {
@@ -150,6 +148,8 @@ func Restore(ctx context.Context, r io.Reader, s Store) error {
 			return err
 		}
 	}
+	// Write the schema version last, so that an interrupted restore leaves a store that can't be
+	// opened. Restore refuses such a store too, until [RemoveUnfinished] has emptied it.
 	return writeCounter(ctx, s, schemaKey, format.value, 0)
 }
 

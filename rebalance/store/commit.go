@@ -85,9 +85,9 @@ type commitQueue struct {
 }
 
 const (
-	// pausePerVBucket is multiplied by the number of vbuckets to get the pause between two writes
-	// of a document. The pause is about ten times the CPU time of a write, so that commits use at
-	// most a tenth of a processor. For a typical bucket, it is 1 ms.
+	// pausePerVBucket sets the pause between two writes of a bucket's [BucketDoc] to the store. It
+	// is per vbucket, because each write encodes the whole vbucket map. The pause is about ten
+	// times the CPU time of a write, or 1 ms for a typical bucket.
 	pausePerVBucket = time.Microsecond
 	// maxSharedPause caps the pause between two writes to a store that several managers share. The
 	// pause delays the commit of a vbucket's new chain, and the clients of that vbucket have to

@@ -23,22 +23,18 @@ const (
 
 // Erasure is a flush or deletion of a bucket that some nodes still have to carry out.
 //
-// An erasure is dangerous if it comes from an older copy of the store, such as a backup. The nodes
-// may have carried it out long ago, and repeating it would delete the documents that were written
-// since. So erasures are dropped in these cases:
-//
-//   - [Restore] drops all erasures in the backup.
-//   - The manager drops a bucket's erasures when it rebuilds the bucket's record from the nodes, or
-//     when it finds at startup that [Buckets.Copied] lists the bucket as possibly outdated. It
-//     keeps them if the nodes' maps show that the store is up to date.
+// An erasure from an older copy of the store is dangerous. The nodes may have carried it out long
+// ago, and repeating it would delete newer documents. So [Restore] drops all erasures in a backup.
+// The manager drops a bucket's erasures if it replaces the bucket's record with the state that the
+// nodes report. At startup, it also drops those of the buckets in [Buckets.Copied], unless the
+// nodes' maps prove the store to be current.
 //
 // A node that has really missed a dropped erasure keeps its documents. So the manager logs every
-// erasure that is dropped, and shows it in the cluster's status.
+// dropped erasure, and shows it in the cluster's status.
 //
-// One risk remains if the older store was put in place without Restore, for example by copying its
-// file. The manager can then only tell that the store is outdated because the nodes have a newer
-// map, in which case it doesn't carry out the erasure. But engines lose their map when they
-// restart. If all of them have restarted, the erasure is repeated.
+// One risk remains if an older store is installed without Restore, for example by copying its file.
+// Only the nodes' newer maps reveal that such a store is outdated, and engines lose their maps when
+// they restart. If all of them have restarted, the erasure is repeated.
 type Erasure struct {
 	Bucket string `json:"bucket"`
 	// UUID is the bucket's UUID.
@@ -49,13 +45,13 @@ type Erasure struct {
 	Config string `json:"config"`
 	// Nodes are the nodes that have not carried out the erasure yet.
 	Nodes []string `json:"nodes"`
-	// Serving lists the nodes that have missed a flush, and may have gone on serving clients
-	// afterwards. It is a subset of Nodes. Flushed is the time when the flush ended. Release 0.7
-	// added both fields, and older programs drop them.
+	// Serving lists those of Nodes that missed a bucket flush, and may have gone on serving
+	// clients. Flushed is when that flush ended. Releases before 0.7 lose both fields when they
+	// rewrite the record.
 	Serving []string  `json:"serving,omitempty"`
 	Flushed time.Time `json:"flushed,omitzero"`
-	// Dropped is only used in the list of dropped erasures. It is when a manager logged that the
-	// erasure was dropped, or zero if none has done so yet.
+	// Dropped is only set if the erasure has been cancelled, for example by [Restore]. It is when a
+	// manager logged the cancellation, or zero if none has done so yet.
 	Dropped time.Time `json:"dropped,omitzero"`
 }
 
@@ -123,9 +119,10 @@ func (b *Buckets) ChangeDroppedErasures(ctx context.Context, edit func([]Erasure
 	}
 }
 
-// droppedErasures lists the unfinished flushes and bucket deletions that a restore from this backup
-// cancels. It includes those that the backup already lists as dropped. The result is the JSON to
-// store under droppedErasuresKey, or nil if the list is empty.
+// droppedErasures returns the value of droppedErasuresKey for a store that is restored from the
+// backup, or nil if there is nothing to list. A restore cancels every pending [Erasure], since
+// repeating one could delete newer documents. The result lists those, after any that were cancelled
+// earlier.
 func droppedErasures(ctx context.Context, backup Store) ([]byte, error) {
 	var dropped []Erasure
 	if _, err := readJSON(ctx, backup, droppedErasuresKey, &dropped); err != nil {

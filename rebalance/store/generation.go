@@ -12,14 +12,12 @@ import (
 // lower revision, so it gets a new, higher generation.
 
 const (
-	// generationKey holds the store's generation, the first part of every map's [Version].
+	// generationKey holds the store's generation. This number is the first part of every map's
+	// [Version], and is raised after a restore so that new maps outrank all earlier ones.
 	//
-	// If the store is replaced with an older copy, higher generations than this may already have
-	// been used. A new generation still exceeds them all, for two reasons:
-	//
-	//   - [nextGeneration] derives it from the current time.
-	//   - When the manager rebuilds a bucket's record from the nodes, it calls [Buckets.Renew],
-	//     which also goes beyond the generation of the nodes' map.
+	// An older copy of the store doesn't know which generations were used after it was made. So
+	// [nextGeneration] derives a new one from the current time, and [Buckets.Renew] also makes it
+	// exceed the generation of the nodes' map.
 	generationKey = "generation"
 	// copiedKey lists the buckets whose records may be outdated, for example because they come from
 	// a backup. The manager must check such a bucket against its nodes before changing it: see

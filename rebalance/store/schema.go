@@ -10,13 +10,12 @@ import (
 // The schema versions of a whole store. Using a feature raises the version, which locks out
 // programs that would mishandle the feature.
 const (
-	// renewedFormat is the schema version of a store that has been restored or renewed, which
-	// raises the generation in its maps' [Version]. Programs that only support the first schema
-	// version would publish maps that count as outdated.
+	// renewedFormat is the schema version after [Restore] or [Buckets.Renew]. Both raise the first
+	// part of every map's [Version]. Older programs don't know that part, so their maps would have
+	// lower versions than those that the nodes already have.
 	renewedFormat = 2
-	// erasuresFormat is the schema version of a store that has had an [Erasure], which is a flush
-	// or deletion of a bucket that some nodes still have to carry out. Older programs would never
-	// finish it on those nodes.
+	// erasuresFormat is the schema version from the first [Erasure] onwards. It locks out older
+	// programs, which would never finish a bucket's flush or deletion on the nodes that missed it.
 	erasuresFormat = 3
 	// agentsFormat is the schema version of a store whose nodes have had agents. An agent runs the
 	// replication into its node. Older programs don't know that, and would run a second replication
@@ -26,8 +25,8 @@ const (
 	// enabled. Older programs would only monitor the nodes without failing them over, and would
 	// drop the count of automatic failovers.
 	autoFailoverFormat = 5
-	// fullEvictionFormat is the schema version of a store that has had a bucket with full eviction.
-	// Older programs would create the bucket with value eviction on engines that restart.
+	// fullEvictionFormat is the schema version once any bucket has used full eviction. It locks out
+	// older programs, which would give the bucket value eviction on an engine that restarts.
 	fullEvictionFormat = autoFailoverFormat
 	// bucketKindsFormat is the schema version of a store that has had an ephemeral or Magma bucket.
 	// Older programs would create a Couchstore bucket on engines that restart.

@@ -8,18 +8,16 @@ import (
 const (
 	// termKey holds the last leadership term that [Buckets.NextTerm] has allocated.
 	//
-	// If the store is replaced with an older copy, the agents may have seen later terms. That
-	// doesn't matter if the copy was installed with [Restore]. Restore raises the store's
-	// generation, and terms are compared by generation first. If the copy was installed in another
-	// way, the manager stops as soon as an agent reports a later term than its own.
+	// An older copy of the store may allocate a lower term than the agents have seen. After
+	// [Restore], that does no harm, because the terms of a restored store outrank the earlier ones.
+	// Otherwise the manager stops as soon as an agent reports a later term.
 	termKey = "term"
 	// replacedKey holds a [Replaced] record, which says that another manager has taken over the
-	// agents. The record keeps this store's manager from taking them back after a restart. It has
-	// no effect after [Restore], which starts a new generation of the store.
+	// agents. The record keeps this store's manager from taking them back after a restart.
+	// [Restore] makes the record void.
 	//
-	// If the store is replaced with an older copy in some other way, the record may be lost. A
-	// manager can then start on that store, and allocates a new leadership term. The agents still
-	// refuse that manager, unless its term is the latest that they have seen.
+	// An older copy of the store may lack the record. Agents then still refuse its manager if they
+	// have seen a later leadership term.
 	replacedKey = "replaced"
 )
 
@@ -38,8 +36,8 @@ func (b *Buckets) NextTerm(ctx context.Context) (uint64, error) {
 type Replaced struct {
 	Term Version `json:"term"`
 	// Node names the node whose agent reported that it obeys another manager. Copied is true if
-	// that manager had the same leadership term as ours, which means that it must be using a copy
-	// of this store.
+	// that manager had the same leadership term as ours. A store never allocates a term twice, so
+	// that manager must be using a copy of this store.
 	Node   string `json:"node"`
 	Copied bool   `json:"copied,omitempty"`
 }
@@ -58,9 +56,9 @@ func (b *Buckets) NoteReplaced(ctx context.Context, r Replaced) error {
 	}
 }
 
-// Replaced reports whether a manager with a different, newer store has taken over the agents. If
-// so, it returns the record that [Buckets.NoteReplaced] has saved, and otherwise nil. The record no
-// longer counts once this store has allocated a new leadership term, or started a new generation.
+// Replaced returns the record that [Buckets.NoteReplaced] has saved when another manager took over
+// the agents, or nil if there is none. The record applies to one leadership term, so the result is
+// also nil after [Buckets.NextTerm], [Buckets.Renew] or [Restore].
 func (b *Buckets) Replaced(ctx context.Context) (*Replaced, error) {
 	var r Replaced
 	if revision, err := readJSON(ctx, b.store, replacedKey, &r); err != nil || revision == 0 {

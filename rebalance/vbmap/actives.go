@@ -42,9 +42,9 @@ func (p *plan) placeActives() {
 	}
 	f.run(source, sink)
 
-	// Some vbuckets were assigned to the hub vertex rather than to a particular node. The flow only
-	// says how many of them each node gets, not which ones. So make a list in which each node
-	// appears that many times. The loop below gives each of those vbuckets one entry from the list.
+	// The solver has assigned some vbuckets to "anywhere", and has only decided how many of those
+	// each node gets. List each node that many times, so that the loop below can hand out one entry
+	// to each such vbucket.
 	var free []int
 	for node, arc := range places {
 		for range f.flowOn(arc) {
@@ -87,13 +87,12 @@ func (p *plan) activeNodes() [][]int {
 	return activeNodes
 }
 
-// demandActives adds the edges that make the flow give each node its fair share of the actives,
-// rounded down or up. These edges lead from the nodes to the sink. The nodes must be the first
-// vertices of f.
+// demandActives adds the edges from the nodes to the sink of a [flow] network. Their costs give
+// each node its fair share of the actives, rounded down or up. The nodes must be the network's
+// first vertices.
 //
-// If there are server groups, the edges pass through one extra vertex for each group, so that each
-// group gets its fair share too. That matters because a group's number of actives determines how
-// many replicas the other groups get. The last argument is the number of the first such vertex.
+// Each server group gets its fair share too, through a vertex of its own: group g has the vertex
+// groups+g. That matters because a group's actives have their replicas in the other groups.
 func (p *plan) demandActives(f *flow, sink, groups int) {
 	for node, share := range p.activeShare {
 		to := sink
@@ -115,10 +114,6 @@ func (p *plan) demandActives(f *flow, sink, groups int) {
 const nobody = -1
 
 // costOfActive returns the cost of making node the active of vb.
-//
-// One rule breaks ties for a vbucket that lacks a copy and also changes its active. Some node has
-// to build the missing copy anyway, so it is slightly cheaper to make that node the active.
-// Promoting an existing replica would involve one more node in the move.
 func (p *plan) costOfActive(vb, node int) int64 {
 	cost := seatToBuild * int64(p.copiesToBuild(vb, node)-max(0, p.replicas+1-len(p.held[vb])))
 	if node != p.was[vb] || node == nobody {
@@ -130,6 +125,8 @@ func (p *plan) costOfActive(vb, node int) int64 {
 	case slices.Contains(p.left[vb], node):
 	case len(p.held[vb]) <= p.replicas:
 		cost += seatWhole
+		// The vbucket lacks a copy, so the move already involves a node that builds one. Prefer
+		// that node as the new active, since promoting a replica would involve another.
 		if slices.Contains(p.held[vb], node) && node != p.was[vb] {
 			cost += seatBusy
 		}

@@ -38,11 +38,9 @@ func newExchanges(p *plan) exchanges {
 	return e
 }
 
-// isAllowed reports whether two nodes may swap their copies of two vbuckets. The first vbucket
-// would move from the first node to the second, and the second vbucket the opposite way.
-//
-// A swap is forbidden if it puts more copies of a vbucket into the same server group. It is also
-// forbidden if a node would have to replicate to a node that isn't in its set in e.pairs.
+// isAllowed reports whether two nodes may swap their copies of two vbuckets. A swap must not put
+// more copies of a vbucket into the same server group. If Params.MaxSlaves limits replication, the
+// swap must not add a replication between two nodes either.
 func (e *exchanges) isAllowed(vb, other, from, to, role int) bool {
 	if e.groups == 1 && e.pairs == nil {
 		return true

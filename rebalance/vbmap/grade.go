@@ -17,12 +17,11 @@ const (
 // These weights say how bad it is to build a new copy, compared with changing a vbucket's active (a
 // handover).
 //
-// Normally copyAlone and handoverAlone apply. They make a single new copy cost more than any number
-// of handovers.
+// Normally copyAlone and handoverAlone apply, and a new copy outweighs any number of handovers.
 //
 // The InGroups weights apply if server groups or Params.MaxSlaves restrict where copies may go.
-// Avoiding one new copy can then take two handovers, in vbuckets that wouldn't otherwise move. That
-// is a bad trade, so a new copy costs slightly less than two handovers.
+// They make a copy slightly cheaper than two handovers. Otherwise a plan would often disturb two
+// more vbuckets just to save one copy.
 const (
 	copyInGroups, handoverInGroups = 9, 5
 	copyAlone, handoverAlone       = 1 << 20, 1
@@ -46,11 +45,12 @@ func (p *plan) grade() grade {
 	return grade{sameGroup, p.imbalance(), weighed, whole, p.unevenSizes()}
 }
 
-// visibleGrade is like [plan.grade], but uses a simpler measure for the balance of replicas, one
-// that a user would notice: the largest gap between two nodes of the same server group. The gap is
-// in replicas, after subtracting each node's fair share.
+// visibleGrade is like [plan.grade], but measures the balance of replicas as a user would see it.
+// It counts how many replicas each node has beyond its fair share, and takes the largest difference
+// between two nodes of the same server group.
 //
-// A gap of 1 counts as perfect, because it is unavoidable if the replicas don't divide evenly.
+// A difference of 1 counts as perfect, because it is unavoidable if the replicas don't divide
+// evenly.
 func (p *plan) visibleGrade() grade {
 	g := p.grade()
 	beyond := make([]int, len(p.nodes))
@@ -171,24 +171,17 @@ func (p *plan) betterThan(other *plan) bool {
 	return slices.Compare(a[:], b[:]) < 0
 }
 
-// noDearerThan decides whether to reuse a past map. The receiver is the plan that reuses the map,
-// and the argument is the best plan that was generated afresh. It returns true if the receiver
-// meets all of these conditions:
-//
-//   - It keeps each vbucket's copies in separate server groups at least as well.
-//   - It spreads the replicas at least as evenly, or evenly enough.
-//   - It builds no more new copies.
-//   - It changes no more actives, apart from a small allowance: see [plan.countRoundedUp].
-//
-// If Params.OldCopies is set, and one plan builds fewer copies from scratch, that replaces the last
-// two conditions: the receiver must be that plan. Its replicas may then also be less even, as long
-// as another rebalance wouldn't move them.
+// noDearerThan reports whether p, which reuses a past map, is as good as a freshly generated plan.
+// It compares how well the plans separate copies into server groups, how evenly they spread the
+// replicas, and how much they move.
 func (p *plan) noDearerThan(other *plan) bool {
 	a, b := p.grade(), other.grade()
 	if a[gradeGroups] > b[gradeGroups] {
 		return false
 	}
 	even := a[gradeEven] <= b[gradeEven] || p.evenEnough()
+	// If nodes have old copies to reuse, prefer the plan that builds fewer copies from scratch.
+	// Less even replicas are acceptable for that, as long as another rebalance wouldn't move them.
 	if len(p.params.OldCopies) > 0 && a[gradeWhole] != b[gradeWhole] {
 		return a[gradeWhole] < b[gradeWhole] && (even || p.isFinal())
 	}
@@ -209,9 +202,8 @@ func (p *plan) isFinal() bool {
 // countRoundedUp counts the nodes that gain actives under the plan, and end up with more than their
 // fair share rounded down.
 //
-// If the actives don't divide evenly, some nodes must get one extra, and two plans may pick
-// different nodes for it. So [plan.noDearerThan] allows a plan this many additional changes of
-// actives.
+// Each such node may cost one change of an active that another plan avoids by rounding up
+// elsewhere. [plan.noDearerThan] tolerates those changes when it compares two plans.
 func (p *plan) countRoundedUp() int {
 	now, then := make([]int, len(p.nodes)), make([]int, len(p.nodes))
 	for vb, active := range p.active {

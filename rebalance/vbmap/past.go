@@ -96,12 +96,11 @@ func (p *plan) reuse(past Past) bool {
 	return p.keepOf(renamed)
 }
 
-// successors decides which current node takes the place of each node in a past map. It maps old
-// names to current names, and returns false if the numbers of nodes differ.
+// successors translates the node names in a past map to those of current nodes, so that the map can
+// be reused. It returns false if the numbers of nodes differ.
 //
-// A node that is still in the cluster normally keeps its own place. It loses that place if it has
-// moved to a different server group. The vacant places are filled so that as few copies as possible
-// have to be built.
+// A node that is still in the cluster, and in the same server group, keeps its name. The other
+// nodes are matched so that as few copies as possible have to be built.
 func (p *plan) successors(past Past) (map[string]string, bool) {
 	then := past.groups()
 	if len(then) != len(p.nodes) {
@@ -193,10 +192,10 @@ func (p *plan) pairGroups(then map[string]string) map[string]int {
 	return paired
 }
 
-// These costs are used when a past map is reused, to decide which new node replaces which departed
-// node. They are charged for each vbucket that the new node would take over: pairActive if the
-// vbucket's active changes, and pairToBuild if the node has to build a copy. Each cost is so large
-// that it outweighs all smaller ones together.
+// These are the costs by which [plan.assign] matches new nodes to the departed nodes of an earlier
+// map. For each vbucket that the new node would inherit, pairActive is charged if the active
+// changes, and pairToBuild if a copy has to be built. The values are far apart, so that they act as
+// strict priorities.
 const (
 	pairActive = 1
 	// pairWhole is an extra cost for a copy that must be built from scratch, because the node has

@@ -10,9 +10,9 @@ import "slices"
 // the actual vbuckets, for one active node at a time. That gives many small flow problems instead
 // of one large one.
 
-// shareReplicas places all replicas, for a map that is too large for [plan.placeReplicas] to solve
-// as a single flow problem. It first decides how many replicas each node sends to each other node,
-// and then picks the vbuckets.
+// shareReplicas places all replicas of a map that is too large for [plan.placeReplicas] to solve in
+// one step. For each pair of nodes, it first decides how many of one node's actives get a replica
+// on the other. It then picks the vbuckets.
 func (p *plan) shareReplicas() {
 	byActive := p.byActive()
 	quotas := p.quotas(byActive)
@@ -59,12 +59,13 @@ func (p *plan) quotas(byActive [][]int) [][]int {
 				gateways[p.group[replicaNode]] = gateway
 				p.addGateway(f, nodes+activeNode, gateway, all, p.group[replicaNode] == p.group[activeNode])
 			}
-			// A replica costs more the less of its data the node already has. Model that with four
-			// parallel edges to the node, from cheapest to dearest:
+			// A replica costs more the less of its data replicaNode already has. So the [flow]
+			// network gets four parallel edges to that node, from cheapest to dearest:
 			//
 			//   - Copies that the node has in the current map. These are free.
 			//   - Copies for which the node has outdated data, and only has to catch up.
-			//   - Copies built from scratch, until the node has an even share of these replicas.
+			//   - Copies built from scratch, up to an even share of the replicas of activeNode's
+			//     vbuckets.
 			//   - Copies built from scratch beyond that share.
 			room, even := all, (p.replicas*all+len(replicaNodes)-1)/len(replicaNodes)
 			arcs[activeNode] = append(arcs[activeNode], len(f.edges))

@@ -5,10 +5,9 @@ import (
 	"slices"
 )
 
-// The fewer replica nodes an active node has, the fewer connections there are, and the fewer pairs
-// of nodes whose failure loses data. So the replicas of a node's actives are placed only on a
-// limited set of nodes, its "replica nodes". This file chooses them, taking existing replicas into
-// account.
+// This file chooses each node's "replica nodes": the limited set of nodes that may hold the
+// replicas of its actives. A small set needs fewer connections, and leaves fewer pairs of nodes
+// whose joint failure loses data. The choice takes existing replicas into account.
 
 // mostCandidates bounds the work of placing replicas. That work grows with the number of vbuckets
 // times the number of nodes to which each node may replicate. If this product would exceed
@@ -96,9 +95,9 @@ func (p *plan) uses(byActive, copies [][]int) []map[int]int {
 	return uses
 }
 
-// supply estimates how many replicas replicaNode will get from activeNode, if activeNode replicates
-// to it. It assumes that replicaNode gets an even share of those replicas, or keeps the copies that
-// it already has if those are more.
+// supply estimates how many of activeNode's vbuckets would get a replica on replicaNode. It assumes
+// that activeNode spreads its replicas evenly, unless replicaNode already has more copies than
+// that.
 func (r *relation) supply(activeNode, replicaNode int) int {
 	return max(r.uses[activeNode][replicaNode], r.even[activeNode])
 }
@@ -117,9 +116,9 @@ func (r *relation) replace(activeNode, place, replicaNode int) {
 	r.add(activeNode, replicaNode)
 }
 
-// keep starts each node's list of replica nodes, which are the nodes to which it may replicate. To
-// save copying, it picks nodes that already have data of that node's actives, beginning with the
-// one that has the most. It leaves enough places in the list for nodes from other server groups.
+// keep makes the first entries in r.replicaNodes, which lists the nodes that each node may
+// replicate to. To save copying, it picks the nodes that already have the most copies of the
+// vbuckets in question. It leaves room for nodes from other server groups.
 func (r *relation) keep() {
 	for activeNode, uses := range r.uses {
 		useful := make([]int, 0, len(uses))
@@ -137,10 +136,9 @@ func (r *relation) keep() {
 	}
 }
 
-// groupsMissing helps to reserve places for other server groups in the list of nodes to which
-// activeNode replicates. To keep a vbucket's copies apart, that list needs enough nodes from enough
-// other groups. groupsMissing returns how many such nodes the list would still lack after adding
-// the given node.
+// groupsMissing returns how many more nodes from other server groups activeNode would have to
+// replicate to, besides its current targets and the given node, to keep each vbucket's copies
+// apart.
 func (r *relation) groupsMissing(activeNode, next int) int {
 	if r.groups == 1 {
 		return 0
@@ -156,10 +154,9 @@ func (r *relation) groupsMissing(activeNode, next int) int {
 	return max(0, min(r.replicas, r.groups-1)-(len(seen)-1), min(r.replicas, len(r.nodes)-r.size[home])-away)
 }
 
-// admit makes sure that underused nodes, such as new ones, can get their fair share of replicas. A
-// node only gets replicas from the nodes that list it in r.replicaNodes. So admit puts each
-// underused node on more of those lists, in place of nodes that would get more. It stops when the
-// node can expect its share, or when no entry can be replaced.
+// admit helps nodes that would get too few replicas, such as new ones. It makes more nodes
+// replicate to each of them, until the node can expect its fair share, or [relation.makeRoom]
+// fails.
 func (r *relation) admit() {
 	for _, node := range r.rng.Perm(len(r.nodes)) {
 		for r.surplus[node] < 0 && r.makeRoom(node) {
@@ -167,8 +164,9 @@ func (r *relation) admit() {
 	}
 }
 
-// makeRoom lets one more active node replicate to the given node. The lists in r.replicaNodes have
-// a limited length, so it replaces an existing entry. It returns false if no entry can be spared.
+// makeRoom adds the given node to another node's list of replication targets. The list has a
+// limited length, so the node replaces the entry that [relation.dispensable] picks. makeRoom
+// returns false if there is no such entry.
 func (r *relation) makeRoom(node int) bool {
 	activeNode, place := r.dispensable(node)
 	if activeNode >= 0 {
@@ -177,12 +175,11 @@ func (r *relation) makeRoom(node int) bool {
 	return activeNode >= 0
 }
 
-// dispensable looks for a place for the given node in the lists in r.replicaNodes, which say where
-// each node replicates to. It returns the indexes of the entry to replace, or -1 as the first
-// result if there is none.
+// dispensable picks an entry of r.replicaNodes for the given node to replace, and returns the
+// entry's two indexes. The first is -1 if no entry is suitable.
 //
-// It picks the entry whose node can best afford to lose it: the node that would still be furthest
-// above its fair share of replicas. Ties go to the entry that wastes the fewest existing copies.
+// The replaced node will get fewer replicas, so dispensable picks the one that would remain
+// furthest above its fair share. Ties go to the choice that discards the fewest existing copies.
 func (r *relation) dispensable(node int) (activeNode, place int) {
 	activeNode = -1
 	most, least := r.surplus[node], 0
@@ -207,9 +204,8 @@ func (r *relation) dispensable(node int) (activeNode, place int) {
 	return activeNode, place
 }
 
-// onlyOfItsGroup reports whether activeNode depends on replicaNode to reach another server group.
-// That is so if replicaNode is in a different group from activeNode, and activeNode replicates to
-// no other node of that group.
+// onlyOfItsGroup reports whether replicaNode is the only node of its server group to which
+// activeNode replicates. It returns false if the two nodes are in the same group.
 func (r *relation) onlyOfItsGroup(activeNode, replicaNode int) bool {
 	if r.groups == 1 || r.closer(activeNode, replicaNode) {
 		return false

@@ -6,16 +6,15 @@ import "slices"
 // so that they act as priorities: no change to a placement can make up for one cost by saving
 // several smaller ones.
 const (
-	// replicaUneven is the smallest cost, and only breaks ties in favour of a more even map. It is
-	// charged in two cases:
+	// replicaUneven is the smallest cost, and only breaks ties in favour of a more even map. It
+	// applies in two cases:
 	//
-	//   - A new replica gives its node more than an even share of the replicas from one active
-	//     node.
-	//   - A node gets more than its share of all replicas, and already has more than its share of
-	//     the actives.
+	//   - The replicas of one node's actives are concentrated on another node, instead of being
+	//     spread evenly.
+	//   - A node exceeds its fair share of both the replicas and the actives.
 	replicaUneven = 1
-	// replicaWhole is an extra cost for a replica that must be built from scratch, because the node
-	// has no outdated data of the vbucket. It comes on top of replicaToBuild.
+	// replicaWhole is added to replicaToBuild if a replica must be built from scratch. It favours
+	// nodes that still have an old copy of the vbucket, which only has to catch up.
 	replicaWhole = int64(1) << 12
 	// Building a copy.
 	replicaToBuild = int64(1) << 24
@@ -117,13 +116,12 @@ func newReplicaNet(p *plan) *replicaNet {
 	return n
 }
 
-// steps helps to make each replica beyond a node's fair share cost more than the last, so that
-// excess replicas are spread over many nodes. The caller adds a series of increasingly expensive
-// edges from the node to the sink, and steps returns their capacities.
+// steps divides a node's possible excess of replicas into tiers, and returns their sizes. The
+// caller charges more for each tier than for the one before, so that the excess is spread over many
+// nodes.
 //
-// The first capacities are 1. Later ones are larger, to keep the number of edges small. The lost
-// precision only matters if the server groups are uneven, and [plan.level] evens out the result
-// afterwards.
+// The first tiers hold one replica each. Later ones are larger, because each tier adds an edge to
+// the [flow] network. [plan.level] evens out any imbalance that this causes.
 func (p *plan) steps() []int {
 	const fine = 16
 	var steps []int
@@ -140,10 +138,9 @@ func (n *replicaNet) vertex() int {
 	return n.vertices - 1
 }
 
-// demand adds the edges from a node to the sink, which make the flow give the node its fair share
-// of the replicas. Replicas up to that share are free. Further ones take increasingly expensive
-// edges, with the capacities that [plan.steps] has returned. They cost slightly more still if the
-// node also has more than its share of the actives.
+// demand connects a node to the sink of the [flow] network, with costs that steer the node towards
+// its fair share of the replicas. Replicas up to that share are free. Further replicas cost more
+// with each tier from [plan.steps], plus a little if the node also has too many actives.
 func (n *replicaNet) demand(node int, activeTooMany bool, steps []int) {
 	n.f.connect(node, n.sink, n.share[node], 0)
 	preference := int64(0)
@@ -184,12 +181,11 @@ func (n *replicaNet) offer(vb int) {
 	}
 }
 
-// gateway returns the vertex through which a vbucket's replicas must pass to reach the nodes of one
-// server group. On first use, it creates that vertex and connects the vbucket's own vertex to it.
+// gateway returns the vertex of the [flow] network through which a vbucket's replicas reach one
+// server group. It creates the vertex on first use.
 //
-// The costs of those edges keep the vbucket's copies in different groups. The first replica passes
-// for free, and further ones are expensive. If the group is the home group, which has the active,
-// even the first is expensive.
+// The edges into that vertex keep the vbucket's copies apart. They charge for every replica that
+// joins another copy in the group, including the active.
 func (n *replicaNet) gateway(here int, gateways map[int]int, group, home int) int {
 	gateway, ok := gateways[group]
 	if ok {

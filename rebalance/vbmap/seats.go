@@ -5,21 +5,20 @@ import (
 	"slices"
 )
 
-// These are the costs in the flow networks that place actives, either alone or together with
-// replicas. Each is charged for placing one copy on one node. Each cost is far larger than the one
-// before, so they act as strict priorities: the flow never accepts a larger cost in order to save
-// several smaller ones.
+// These are the costs of placing one copy on one node, in the [flow] networks that choose the
+// actives. Each cost is far larger than the one before, so they act as strict priorities: the
+// solver never accepts a larger cost in order to save several smaller ones.
 const (
-	// seatBusy breaks ties in favour of moves that involve fewer nodes. It is charged for promoting
-	// an existing replica, when the node that builds a new copy anyway could have become the
-	// active.
+	// seatBusy breaks ties in favour of moves that involve fewer nodes. If a move builds a new copy
+	// and also changes the active, one node can do both. seatBusy is the cost of promoting a
+	// replica on another node instead.
 	seatBusy = 1
 	// seatWhole is an extra cost for a copy that must be built from scratch, because the node has
 	// no outdated data of the vbucket. It comes on top of seatToBuild.
 	seatWhole = int64(1) << 10
-	// seatHandover is the normal cost of changing a vbucket's active. It doesn't apply if server
-	// groups or Params.MaxSlaves restrict where copies may go. Such a change then costs about half
-	// as much as building a copy: see [handoverInGroups].
+	// seatHandover is the normal cost of changing a vbucket's active. A higher cost replaces it if
+	// server groups or Params.MaxSlaves restrict where copies may go: see [handoverInGroups] for
+	// the reason.
 	seatHandover = int64(1) << 20
 	// Building a copy.
 	seatToBuild = int64(1) << 32
@@ -56,8 +55,9 @@ type row struct {
 	// These are the first vertex numbers of two ranges. The vertex of node n is r.node+n. The hub
 	// vertex of server group g is r.hub+g.
 	node, hub int
-	// entry[n] is the number of the edge that leads to node n from its server group's hub vertex.
-	// The flow on that edge says how many of the hub's copies the node gets.
+	// entry[n] identifies the edge from a server group's hub to node n: see [seats]. The flow on
+	// that edge is the number of copies that the node gets out of those assigned to its group as a
+	// whole.
 	entry []int
 	// offers[vb] lists the places where a copy of the vbucket could go, each with the edge whose
 	// flow shows whether it did.
@@ -119,12 +119,8 @@ func (s *seats) costOfCopy(vb, node int) int64 {
 	return seatToBuild + seatWhole
 }
 
-// offer adds the edges that let copies of vb reach the nodes of one server group. The edges start
-// at the given vertex, and the callback returns the cost for each node.
-//
-// If the group may get only one copy, the nodes without data of vb share a single edge, to the
-// group's hub vertex. If the group may get several, every node needs its own edge, because the hub
-// could pass two copies of vb to the same node.
+// offer adds edges to the [flow] network that let copies of vb go from the given vertex to the
+// nodes of one server group. The callback returns the cost for each node.
 func (s *seats) offer(r *row, vb, from, group, most int, cost func(node int) int64) {
 	if most > 1 {
 		for node, other := range s.group {
@@ -134,6 +130,9 @@ func (s *seats) offer(r *row, vb, from, group, most int, cost func(node int) int
 		}
 		return
 	}
+	// For a single copy, only the nodes with data of vb need their own edges. The others all cost
+	// the same, and share the edge to the group's hub: see [seats]. That wouldn't work for several
+	// copies, because the hub could pass two of them to the same node.
 	for _, some := range [2][]int{s.held[vb], s.left[vb]} {
 		for _, node := range some {
 			if s.group[node] == group {
@@ -144,12 +143,12 @@ func (s *seats) offer(r *row, vb, from, group, most int, cost func(node int) int
 	r.offers[vb] = append(r.offers[vb], offer{s.f.connect(from, r.hub+group, 1, cost(nobody)), -1 - group})
 }
 
-// chosenNodes reads the solution from one row of the network, after the flow has run. It returns
-// the nodes that get a copy of each vbucket.
+// chosenNodes returns the nodes that get a copy of each vbucket, according to one [row] of the
+// solved [seats] network.
 //
-// Some copies were sent to a server group's hub vertex rather than to a particular node. For those,
-// the flow only says how many each node gets. chosenNodes deals them out like cards, visiting the
-// vbuckets in the given order, so that consecutive vbuckets get different nodes where possible.
+// The solver assigns some copies to a server group as a whole, and only says how many of them each
+// node gets. chosenNodes deals those out to the nodes in turn, visiting the vbuckets in the given
+// order.
 func (s *seats) chosenNodes(r *row, order []int) [][]int {
 	free := make([][]int, s.groups)
 	for group := range free {
@@ -172,10 +171,9 @@ func (s *seats) chosenNodes(r *row, order []int) [][]int {
 	return members
 }
 
-// interleave returns the order in which to deal out the copies that the flow has sent to a server
-// group as a whole. Each node of the group appears once for every such copy that it gets, and its
-// entries are spaced evenly. For example, if node A gets two copies and node B one, the result is
-// A, B, A.
+// interleave returns the order in which a server group's nodes get the copies that [seats] has
+// assigned to the group as a whole. Each node appears once for each such copy, at even intervals.
+// For example, if node A gets two copies and node B one, the result is A, B, A.
 func (s *seats) interleave(r *row, group int) []int {
 	type place struct {
 		at   float64

@@ -3,7 +3,7 @@ package vbmap
 import "slices"
 
 // A plan that places the actives first has to choose them without knowing where the replicas will
-// go. The code in this file places the copies a second time, with the benefit of that knowledge,
+// go. The code in this file uses the finished plan as a guide to place all copies a second time,
 // which often saves moves.
 
 // settle makes a second pass over a finished plan, to reduce the number of new copies and changes
@@ -20,12 +20,11 @@ func (p *plan) settle() {
 	}
 }
 
-// replan builds the plan a second time, and keeps the new result if it is better. It reports
-// whether it was.
+// replan builds the plan a second time. If the new plan is better, replan adopts it and returns
+// true.
 //
-// The second pass can do better because the first has already chosen the nodes to which each node
-// replicates. So when it picks an active, it knows which existing copies could stay as that
-// active's replicas.
+// The first pass has already chosen the nodes to which each node replicates. So the second pass can
+// pick actives that are able to keep the existing copies as their replicas.
 func (p *plan) replan() bool {
 	if p.params.Current == nil || p.params.VBuckets*(p.params.replicaNodes()+p.replicas) > mostAtOnce {
 		return false
@@ -44,10 +43,9 @@ func (p *plan) replan() bool {
 // is fixed in advance, and the replicas only go to other groups. One flow can then place all copies
 // at the lowest cost.
 
-// settleApart tries to make the plan cheaper by placing all actives and replicas again, in one flow
-// problem. Each active stays in the server group that the plan has chosen for it, and its replicas
-// go to other groups. The result is never worse, because the existing placement is one of the
-// possible solutions.
+// settleApart tries to save moves by choosing the nodes for all actives and replicas again, in a
+// single step. Each active may change its node, but not its server group, and its replicas go to
+// other groups. The result is never worse, because the existing placement is one of the candidates.
 //
 // It returns false if some replicas would have to be in the same group as their active.
 func (p *plan) settleApart() bool {
@@ -61,10 +59,9 @@ func (p *plan) settleApart() bool {
 	return p.take(p.seatApart(homes))
 }
 
-// take adopts a placement from [plan.seatApart] as the plan, if it is valid. Every vbucket must
-// have exactly one active, and every node its fair share of the actives. That can be impossible
-// with the server groups that were chosen for the actives. take then returns false, and leaves the
-// plan unchanged.
+// take validates a placement from [plan.seatApart], and adopts it as the plan. It returns false and
+// changes nothing unless every vbucket has exactly one active, and every node has its fair share of
+// the actives.
 func (p *plan) take(active, replica [][]int) bool {
 	counts, chosen := make([]int, len(p.nodes)), make([]int, len(active))
 	for vb, nodes := range active {
@@ -94,20 +91,14 @@ func (p *plan) roomApart() bool {
 	return true
 }
 
-// openRounds limits how often [plan.placeApart] lets the flow solver choose the server groups for
-// the actives, which can give some vbuckets an invalid placement.
-//
-// In round 1, the solver chooses the group for every vbucket. In round 2, the groups of the invalid
-// vbuckets are fixed, and it chooses the rest. In the round after that, all groups are fixed, so
-// the search ends.
+// openRounds is the number of attempts in which [plan.placeApart] leaves the server groups of some
+// actives to the solver. If the placement is still invalid after those, a final attempt prescribes
+// the group of every active.
 const openRounds = 2
 
-// placeApart places all actives and replicas by solving one flow problem, and keeps the replicas
+// placeApart places all actives and replicas by solving one [flow] problem, and keeps the replicas
 // out of their active's server group. Unlike [plan.settleApart], it leaves the solver free to
 // choose each active's group.
-//
-// The solver may then give a vbucket two actives, or none. In that case, placeApart fixes the group
-// for that vbucket's active, and solves the problem again.
 //
 // It returns false if some replicas would have to be in their active's group, or if the actives
 // can't be balanced.
@@ -120,6 +111,8 @@ func (p *plan) placeApart() bool {
 		open[vb] = nobody
 	}
 	for round := 1; ; round++ {
+		// The solver can give a vbucket two actives or none, unless it is told the active's group.
+		// So prescribe the groups of such vbuckets for the next round.
 		active, replica := p.seatApart(open)
 		homes, wrong := p.homes(active, replica)
 		if len(wrong) == 0 {
@@ -143,12 +136,12 @@ func (p *plan) isApart(active, replica []int) bool {
 	return len(active) == 1 && !slices.ContainsFunc(replica, func(node int) bool { return p.group[node] == p.group[active[0]] })
 }
 
-// homes checks a placement from [plan.seatApart]. Its first result is the server group for each
-// vbucket's active. Its second lists the vbuckets whose placement is invalid: they don't have
-// exactly one active, or they have a replica in the active's group.
+// homes chooses a server group for each vbucket's active, based on a placement from
+// [plan.seatApart]. It also lists the vbuckets that are placed wrongly: with no active, with
+// several, or with a replica in the active's group.
 //
-// For a valid vbucket, the group is simply that of its active. For the invalid ones, homes picks
-// the cheapest groups that still give each group its fair share of the actives.
+// A correctly placed active keeps its group. For the others, homes picks the groups that need the
+// least moving, while giving each group its fair share of the actives.
 func (p *plan) homes(active, replica [][]int) (homes, wrong []int) {
 	homes = make([]int, len(active))
 	left := slices.Clone(p.groupShare)
@@ -207,12 +200,13 @@ func (p *plan) costOfHome(vb, home int) int64 {
 	return int64(cost)
 }
 
-// seatApart places all actives and replicas by solving one flow problem, which keeps the copies of
-// each vbucket in different server groups. It returns the nodes that it has chosen for each
+// seatApart places all actives and replicas by solving one [flow] problem, which keeps the copies
+// of each vbucket in different server groups. It returns the nodes that it has chosen for each
 // vbucket.
 //
-// homes[vb] is the group in which the vbucket's active must be. A value of -1 (the constant nobody)
-// allows any group, but the vbucket may then end up with several actives or none.
+// homes[vb] is the group for the vbucket's active, or -1 (the constant nobody) for any group. With
+// -1, the solver only enforces the vbucket's total number of copies, so the caller must cope with
+// several actives or none.
 func (p *plan) seatApart(homes []int) (active, replica [][]int) {
 	vbuckets := p.params.VBuckets
 	perVBucket := 3 + 3*p.groups + 2*p.replicas + 2
@@ -243,8 +237,8 @@ func (p *plan) seatApart(homes []int) (active, replica [][]int) {
 // group.
 func (s *seats) most(group int) int { return min(s.size[group], max(1, s.replicas-(s.groups-2))) }
 
-// offerBoth adds a vbucket to the network without fixing the server group of its active. Each of
-// its copies can flow to any group, as either an active or a replica.
+// offerBoth adds a vbucket to the [flow] network, and lets the solver choose its active's server
+// group. Each of the vbucket's copies may go to any group, as either an active or a replica.
 func (s *seats) offerBoth(actives, replicas *row, vb int) {
 	here := s.vertex(1)
 	s.f.connect(s.source, here, s.replicas+1, 0)
@@ -254,13 +248,9 @@ func (s *seats) offerBoth(actives, replicas *row, vb int) {
 		if most > 1 {
 			s.f.connect(here, gateway, most-1, seatSameGroup)
 		}
-		// Changing the active should cost s.handover. But this network can give a vbucket several
-		// actives or none, so the charge is split in two. The old active gets half of it as a bonus
-		// if it stays active, and any other node pays half for becoming active.
-		//
-		// The solver can't handle negative costs, so half is also added to the cost of every copy.
-		// That makes the charge 0 for the old active, s.handover for any other active, and
-		// s.handover/2 for a replica.
+		// Changing the active should cost s.handover. But the solver may give this vbucket several
+		// actives or none, so the cost is split around that of a replica: keeping the old active is
+		// cheaper by half of s.handover, and any other active is dearer by half.
 		s.offer(actives, vb, gateway, group, 1, func(node int) int64 {
 			if node == s.was[vb] && node != nobody {
 				return 0
@@ -310,11 +300,8 @@ func (s *seats) offerReplicas(r *row, vb, home int) {
 	}
 }
 
-// gateway ensures that at most one copy of vb enters a server group. It adds a vertex behind an
-// edge of capacity 1, and returns it. The caller connects the group's nodes to that vertex.
-//
-// If no node of the group has data of vb, the caller will only add a single edge of capacity 1
-// anyway. No extra vertex is needed then, so gateway returns the vertex that it was given.
+// gateway returns a vertex of the [flow] network that lets at most one copy of vb into a server
+// group. The caller connects the group's nodes to that vertex.
 func (s *seats) gateway(vb, from, group int) int {
 	for _, some := range [2][]int{s.held[vb], s.left[vb]} {
 		for _, node := range some {
@@ -325,5 +312,7 @@ func (s *seats) gateway(vb, from, group int) int {
 			}
 		}
 	}
+	// No node of the group has data of vb, so [seats.offer] will add just one edge, of capacity 1.
+	// That enforces the limit without an extra vertex.
 	return from
 }

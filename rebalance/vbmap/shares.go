@@ -59,16 +59,15 @@ func (p *plan) groupSums() groupSums {
 	return g
 }
 
-// fewReplicas is a threshold for [plan.wholeActives], whose rounding can leave a node with one
-// replica more or less. That is only worth correcting if some node has fewer replicas than this.
+// fewReplicas is the number of replicas per node below which an imbalance of one replica matters.
+// [plan.wholeActives] only corrects such an imbalance if some node has fewer replicas than this.
 const fewReplicas = 100
 
 // wholeActives decides how many actives each server group gets, by rounding the groups' fair shares
-// to whole numbers.
+// to whole numbers. To save moves, it prefers the number that each group has now.
 //
-// To save moves, it first rounds towards the number that each group has now. But a group's actives
-// determine how many replicas the other groups get. If the rounding leaves the replicas less even
-// than the exact shares would, it shifts actives between the groups to compensate.
+// An active's replicas go to the other groups, so the rounding can unbalance the replicas.
+// wholeActives then shifts actives between the groups to compensate.
 func (p *plan) wholeActives(g groupSums) []int {
 	whole, most := p.nearestActives(g)
 	least, many, _ := extremes(g.loads(p.replicas), nil, nil)
@@ -82,8 +81,9 @@ func (p *plan) wholeActives(g groupSums) []int {
 		if few >= fewReplicas || roundUp(many)-roundDown(few) <= limit {
 			break
 		}
-		// Move one active from the group with the fewest replicas per node to the group with the
-		// most. A group's replicas belong to the actives in other groups, so this narrows the gap.
+		// A group only holds replicas of other groups' actives, so it gets more replicas by giving
+		// up an active. To narrow the gap, move one active from the group with the fewest replicas
+		// per node to the group with the most.
 		_, _, at := extremes(loads,
 			func(group int) bool { return whole[group] > most[group]-g.size[group] },
 			func(group int) bool { return whole[group] < most[group] })
@@ -219,10 +219,9 @@ func (g groupSums) crowdedLoads(replicas int) []float64 {
 	for _, size := range g.size {
 		nodes += size
 	}
-	// With three groups and three replicas, each vbucket has one spare replica, which can go to
-	// either of the two groups that don't have its active. A choice covers the spare replicas of
-	// one group's actives. Its extra field is their number, and its first field says how many of
-	// them go to groups[0].
+	// With three groups and three replicas, each of the two groups without the active gets one
+	// replica, and the third replica can go to either. A choice divides these third replicas for
+	// one group's actives: of choice.extra in total, choice.first go to groups[0].
 	type choice struct {
 		groups       [2]int
 		extra, first float64

@@ -8,8 +8,10 @@ import (
 
 // If vbuckets differ in size, nodes with the same number of copies can hold different amounts of
 // data. The code in this file evens that out: a node with too much data trades a large vbucket for
-// a smaller one from a node with too little. So each node keeps its number of copies. A trade is
-// only made if it adds no new copy or change of an active to the rebalance.
+// a smaller one from a node with too little.
+//
+// A trade must not make the rebalance more expensive, so it typically redirects copies that have to
+// be built anyway.
 
 const (
 	// Copies are only swapped if a node deviates from its share of the data by more than

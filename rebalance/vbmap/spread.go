@@ -31,11 +31,11 @@ type spreader struct {
 	// on[node][role] lists the vbuckets whose active or replica (depending on role) is on the node
 	// now, and stays there under the plan.
 	on [][2][]int
-	// kind[vb] assigns each vbucket to a class of similar vbuckets, so that a search only needs to
-	// try one of each class. Vbuckets are in the same class if they have the same current active
-	// and the same type of move: building a copy, only changing the active, or no move at all.
+	// kind[vb] is the same for vbuckets that have the same current active and the same type of
+	// move: building a copy, only changing the active, or none. When [spreader.exchange] looks for
+	// another vbucket to move, it only needs to try one of each kind.
 	//
-	// tried[k] is true if the current search has already tried class k.
+	// tried[k] is true if the current call of exchange has already tried kind k.
 	kind  []int
 	tried []bool
 	work  int
@@ -216,11 +216,11 @@ func (s *spreader) replace(vb, place, other, theirs, role, from, to int) {
 	s.count(other, 1)
 }
 
-// try evaluates a possible change to the plan, without making it: vb's copy stays where it is, and
-// a second vbucket's copy moves between the two nodes instead.
+// try evaluates one alternative for [spreader.exchange], without changing the plan: moving another
+// vbucket in place of vb, with the same source and destination.
 //
-// It returns how that would change the sum of the squares of the nodes' busy times. A negative
-// result means that the work would be spread more evenly.
+// It returns the change in the sum of the squares of s.busy. A negative result means that the
+// nodes' work would be spread more evenly.
 func (s *spreader) try(vb, place, other, theirs, role, from, to int) int64 {
 	var nodes [20]int
 	var before [20]int64

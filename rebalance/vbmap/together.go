@@ -2,14 +2,13 @@ package vbmap
 
 import "slices"
 
-// Choosing the actives before the replicas can cause needless copying. For example, a node may have
-// to build a new copy to become active for one vbucket, while it drops a replica of another that it
-// could simply have promoted.
+// Choosing the actives before the replicas can cause needless copying. For example, a node may be
+// made to build a new active, although it could have promoted one of its replicas instead.
 //
-// The code in this file works the other way round. It first decides which nodes hold each vbucket,
-// and then picks one of them as the active. That builds as few copies as possible, but the result
-// isn't always balanced, so the usual order is tried as well. This method can't honour
-// Params.MaxSlaves, so it is only used if every node may replicate to all others.
+// The algorithm in this file first decides which nodes hold each vbucket, and then picks one of
+// them as the active. That builds as few copies as possible, but isn't always balanced, so choosing
+// the actives first is tried as well. The algorithm can't honour Params.MaxSlaves, so it is only
+// used if every node may replicate to all others.
 
 // mostTogether limits the size of the maps for which [plan.placeTogether] is tried. The size is the
 // number of vbuckets times the number of nodes.
@@ -83,16 +82,14 @@ func (p *plan) placeCopies() [][]int {
 
 // placeCopiesApart returns the nodes that should hold each vbucket, all in different server groups.
 // The caller then picks one of them as the active.
-//
-// Without groups, [plan.placeCopies] only has to give each node the right total of copies. With
-// groups, the right totals may not allow a balanced choice of actives. So this function balances
-// actives and replicas separately, and then merges the two lists. It doesn't matter if a vbucket
-// got several actives or none along the way.
 func (p *plan) placeCopiesApart() [][]int {
 	open := make([]int, p.params.VBuckets)
 	for vb := range open {
 		open[vb] = nobody
 	}
+	// With server groups, giving each node the right total of copies may leave no balanced choice
+	// of actives. So balance actives and replicas separately, but keep only the nodes, not the
+	// roles.
 	members, replica := p.seatApart(open)
 	for vb, nodes := range replica {
 		members[vb] = append(members[vb], nodes...)
@@ -155,8 +152,9 @@ func (p *plan) chooseActives(members [][]int) bool {
 // costAmong returns the cost of making node the active of vb, once the nodes that will hold vb have
 // been chosen.
 //
-// Keeping the current active is free, and all other choices cost nearly the same. Ties go to a node
-// that has to build a new copy of vb, because that node takes part in the move anyway.
+// Keeping the current active is free, and any other choice costs a handover. If some node has to
+// build a copy of vb, promoting an existing replica costs slightly more, because it involves one
+// more node in the move.
 func (p *plan) costAmong(vb, node int, members []int) int64 {
 	if node == p.was[vb] {
 		return 0

@@ -60,9 +60,9 @@ type clusterConfig struct {
 	TombstoneEdit string `json:"tombstoneEdit"`
 	Type          string `json:"bucketType"`
 	MinDurability string `json:"minDurability"`
-	// Partial only occurs in the configuration that a node serves to clients without a bucket,
-	// which lists the cluster's nodes and has no vbucket map. It means that some of the listed
-	// nodes may not admit clients to all buckets yet.
+	// Partial means that some of the listed nodes may not admit clients to all buckets yet. It is
+	// only set in the cluster-wide configuration, which a client gets if it hasn't selected a
+	// bucket.
 	Partial  bool `json:"partial"`
 	NodesExt []struct {
 		Hostname  string         `json:"hostname"`

@@ -169,8 +169,8 @@ func (c *Client) adopt(raw []byte, addr string) error {
 	return nil
 }
 
-// setMap replaces the client's map, and wakes the calls that are waiting for a lock. The caller
-// must hold mu.
+// setMap replaces the client's map. It wakes the writes that are queued in [Client.await], because
+// their vbuckets may have moved to other nodes. The caller must hold c.mu.
 func (c *Client) setMap(m *Map, raw []byte) {
 	if c.newest != nil {
 		close(c.newest.replaced)

@@ -31,8 +31,8 @@ type call struct {
 	addr   string
 	// keys are the keys that the call may write, and therefore has to lock.
 	keys []string
-	// isBatch means that the call is part of a [Client.Batch]. Unlike a single write, such a call
-	// isn't retried if the node refuses a write.
+	// isBatch means that the requests come from [Client.Batch], which doesn't retry the writes that
+	// a node rejects.
 	isBatch bool
 	// isNested means that the call was made from inside a [Callback]. This is only detected if the
 	// callback passes on the context that it was given.
@@ -77,17 +77,17 @@ func (c *Client) attempt(ctx context.Context, w *call, op func(context.Context, 
 	if err = op(ctx, conn); err != nil && !errors.As(err, new(*kv.StatusError)) {
 		return &UnansweredError{Err: err}
 	}
-	// The node has replied, so the keys can be unlocked at once. Setting conn to nil tells the
-	// deferred endCall to do that. But a callback may have abandoned a request without reporting an
-	// error. So leave conn set for a callback, and endCall checks it for unanswered requests.
+	// The node has replied, so set conn to nil, which makes endCall unlock the written keys at
+	// once. A [Callback] is the exception: it can return without an error while one of its requests
+	// is still unanswered, so endCall has to check its connection.
 	if w.kind != Callback {
 		conn = nil
 	}
 	return err
 }
 
-// enqueue requests the lock for w's keys, and creates the node's lanes on first use. Unless there
-// is an error, the caller must pass the results to [Client.endCall].
+// enqueue queues a call for the lock on the document keys that it writes. Unless there is an error,
+// the caller must pass the results to [Client.endCall].
 func (c *Client) enqueue(w *call) (*nodeWrites, *keyLock, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -98,9 +98,9 @@ func (c *Client) enqueue(w *call) (*nodeWrites, *keyLock, error) {
 	if n == nil {
 		n = &nodeWrites{keys: map[string][]*keyLock{}, waiting: map[group][]*keyLock{}}
 		endpoint := c.Endpoint(w.addr)
-		// Package kv normally closes a connection whose socket has accepted no data for a while.
-		// Disable that. Closing the connection would unlock the keys of its unanswered writes,
-		// although the node may still execute them, and that must not happen before doubtTimeout.
+		// Disable the send timeout, which would close a stalled connection before doubtTimeout. A
+		// key with an unanswered write stays locked only while its connection is open, so closing
+		// early could let a later write overtake one that the node still executes.
 		endpoint.SendTimeout = math.MaxInt64
 		for kind, count := range maxLanes {
 			for i := range count {
@@ -115,12 +115,12 @@ func (c *Client) enqueue(w *call) (*nodeWrites, *keyLock, error) {
 	return nil, nil, errBusyKey
 }
 
-// await waits until a call's lock is granted. The call may be moved to another lock meanwhile, so
-// await returns its current lock, even with an error. That is the lock that the caller must
-// release.
+// await waits until a call has locked the keys that it writes. A waiting call can jump the queue,
+// which gives it a new [keyLock]. So the caller must release the lock that await returns, even
+// after an error.
 //
-// await fails with errNewMap if a newer map arrives. The vbucket may have moved, and a call that
-// hasn't been sent gets no NOT_MY_VBUCKET to tell it so.
+// await fails with errNewMap if a newer map arrives, because the vbucket may now be on another
+// node.
 func (c *Client) await(ctx context.Context, w *call, n *nodeWrites, lock *keyLock) (*keyLock, error) {
 	select {
 	case <-lock.granted:
@@ -189,12 +189,11 @@ func (c *Client) endCall(n *nodeWrites, lock *keyLock, conn *kv.Client) {
 	})
 }
 
-// settle releases the lock of a call that had returned with unanswered writes. It is called when
-// the replies have arrived, the connection has ended, or the wait has timed out.
+// settle unlocks the keys that [Client.endCall] has kept locked because their writes were
+// unanswered. If the wait for the replies has timed out, settle first closes the connection.
 //
-// The caller sets isSilent if the wait has timed out (see doubtTimeout). settle then closes the
-// connection if it is still open, and returns true if it was. For the log, it also returns how many
-// keys had unanswered writes on that connection.
+// The results are for the log: how many keys had unanswered writes on the connection, and whether
+// settle has closed it.
 func (c *Client) settle(n *nodeWrites, lock *keyLock, conn *kv.Client, isSilent bool) (writes int, givesUp bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

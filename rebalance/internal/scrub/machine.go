@@ -33,21 +33,21 @@ type record struct {
 	// Skipped lists the vbuckets that could not be compared. Problem is the most recent reason.
 	Skipped []uint16 `json:"skipped,omitempty"`
 	Problem string   `json:"problem,omitempty"`
-	// Ended is when the regular pass last reached the bucket's final vbucket. Completed is the same
-	// time for the last pass that has left nothing out. It is set to Ended once all vbuckets in
-	// Skipped have been compared.
+	// Ended is when the scrubber last finished a pass over the bucket, even if it skipped some
+	// vbuckets. Completed is set to Ended once no skipped vbuckets remain to be compared.
 	Ended     time.Time `json:"ended,omitzero"`
 	Completed time.Time `json:"completed,omitzero"`
 	// Differences duplicates the differences that package findings stores for the bucket. It is
 	// only there for managers of release 0.9, which read them from this record.
 	Differences []cluster.DifferingCopies `json:"differences,omitempty"`
 
-	// These fields remember what [record.observe] has last seen, so that it can notice changes:
+	// These fields hold earlier facts about the bucket, so that [record.observe] can notice
+	// changes:
 	//   - Limits has the bucket's maximum TTLs.
 	//   - Servers lists the bucket's servers.
 	//   - Away lists its former servers, which may return with their old copies.
-	//   - Epoch is the bucket's epoch. A new value shows that copies may have been moved or
-	//     rebuilt. It is only updated while some copies are known to differ or to be unreadable.
+	//   - Epoch is the bucket's epoch when observe last dealt with differing or unreadable copies.
+	//     If the epoch has changed since, those copies may have been moved or rebuilt.
 	Limits  maxttl.Limits `json:"limits,omitzero"`
 	Servers []string      `json:"servers"`
 	Away    []string      `json:"away,omitempty"`
@@ -65,7 +65,8 @@ type facts struct {
 	idle bool
 }
 
-// restPeriod is the pause after a comparison, and the interval that it was calculated for.
+// restPeriod is the scrubber's pause after a comparison. It also remembers the configured time for
+// one pass over a bucket, so that lowering that setting can end the pause.
 type restPeriod struct {
 	until    time.Time
 	interval time.Duration
@@ -85,9 +86,9 @@ func mayRead(state cluster.NodeState, problem cluster.NodeProblem) bool {
 	return state == cluster.NodeUp && (problem == "" || problem == cluster.NodeDiskFailing)
 }
 
-// observe looks for changes to the bucket that make it worth comparing some vbuckets early, and
-// adds those vbuckets to r.Urgent. The changes are:
-//   - A maximum TTL was raised.
+// observe adds vbuckets to r.Urgent, so that their copies are compared with each other without
+// waiting for their turn. It does so after these changes to the bucket:
+//   - A maximum TTL was raised, and some copies may have missed the change.
 //   - A node has returned, possibly with its old copies.
 //   - Copies that were found to differ may have been moved or rebuilt.
 func (r *record) observe(f facts) {
@@ -115,8 +116,8 @@ func (r *record) observe(f facts) {
 	if open := f.found.Open(); f.idle && len(open) > 0 && r.Epoch != f.doc.Epoch { // copies may have been moved or rebuilt
 		r.Epoch = f.doc.Epoch
 		for _, vb := range open {
-			// Don't compare a vbucket early if it has an unreadable copy. Each attempt to read that
-			// copy fails, and frequent failures could make the node's disk look broken.
+			// A vbucket with an unreadable copy isn't made urgent. Each attempt to read that copy
+			// fails, and frequent failures could make the node's disk look broken.
 			if !slices.ContainsFunc(f.doc.Map[vb], f.found[vb].IsUnreadable) {
 				r.Urgent = slices.Insert(without(r.Urgent, vb), 0, vb)
 			}

@@ -10,8 +10,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// recheck compares one vbucket again whose copies were found to differ or to be unreadable, if such
-// a check is due. It reports whether it has compared one.
+// recheck finds out whether a known problem persists: it picks a vbucket with differing or
+// unreadable copies, and compares those copies again. It returns false if it has compared none, for
+// example because no check is due.
 func (p *process) recheck(ctx context.Context, docs []store.BucketDoc) (hasRead bool, err error) {
 	chains := map[vbucket]vbmap.Chain{}
 	for _, doc := range docs {
@@ -26,9 +27,9 @@ func (p *process) recheck(ctx context.Context, docs []store.BucketDoc) (hasRead 
 	now := time.Now()
 	p.rechecks.observe(now, chains)
 	for _, at := range p.rechecks.due(now) {
-		// Only require the nodes in this vbucket's chain to be healthy, and not all of the bucket's
-		// nodes. A recorded difference can block the very rebalance that would heal the cluster,
-		// until this check shows that the difference is gone.
+		// Only this vbucket's nodes have to be healthy. Rebalances are blocked while copies are on
+		// record as differing, and the bucket's other nodes may need a rebalance to recover.
+		// Waiting for them could therefore take forever.
 		mustWait := func() bool { return p.obstacleOn(at.bucket, chains[at].Members()) != "" }
 		if !mustWait() {
 			return p.recheckOne(ctx, at, chains[at], mustWait), err

@@ -40,7 +40,7 @@ import (
 const Name = "scrubber"
 
 const (
-	// keyPrefix is followed by a bucket's name, in the store.
+	// keyPrefix plus a bucket's name is the store key of that bucket's [record].
 	keyPrefix = findings.ScrubPrefix
 	// minPollInterval and maxPollInterval bound the time between two calls of [process.round].
 	minPollInterval, maxPollInterval = 10 * time.Millisecond, 5 * time.Second
@@ -126,7 +126,8 @@ func (s *Scrubber) obstacleOn(bucket string, servers []string) string {
 // Process returns the process that runs the comparisons.
 func (s *Scrubber) Process() actors.Process { return &process{Scrubber: s} }
 
-// process runs one round at a time. Only the running round may use the struct's fields.
+// process is the scrubber's actor. It does its work in calls of [process.round], which never
+// overlap. Only the running call may use the struct's fields.
 type process struct {
 	actors.Base
 	*Scrubber
@@ -170,11 +171,9 @@ func (p *process) HandleInfo(c *actors.Context, msg any) error {
 	return nil
 }
 
-// round does the scrubber's periodic work, and returns the time until the next round. It has two
-// steps:
-//  1. It continues the regular pass over each bucket, by at most one vbucket.
-//  2. It repeats the comparison of at most one vbucket whose copies were found to differ or to be
-//     unreadable.
+// round does the scrubber's periodic work, and returns how long to wait before the next call. In
+// each bucket, it compares the copies of the next vbucket, if one is due. It then checks at most
+// one vbucket with a known problem again: see [process.recheck].
 func (p *process) round(ctx context.Context) (pause time.Duration, err error) {
 	if p.Interval() == 0 && p.Buckets.Findings.IsEmpty() {
 		p.rechecks = rechecks{}
@@ -222,11 +221,10 @@ func (p *process) advanceAll(ctx context.Context, docs []store.BucketDoc) (pause
 	return min(shortest/2, maxPollInterval), err
 }
 
-// advance continues the background comparison of one bucket. It compares the next vbucket if one is
-// due, and stores the progress in the bucket's [record].
+// advance compares the copies of a bucket's next vbucket, if one is due, and stores the progress in
+// the bucket's [record]. The given duration is the time from one vbucket's turn to the next.
 //
-// The regular pass compares one vbucket per gap. If isRested is false, the scrubber is still
-// pausing after its previous comparison, so advance only updates the record.
+// If isRested is false, the scrubber is in a [restPeriod], and advance only updates the record.
 func (p *process) advance(ctx context.Context, bucket string, gap time.Duration, isRested bool) (compared bool, err error) {
 	f := facts{now: time.Now().UTC(), members: settings.NamesOf(p.Members.All()), idle: p.State() == cluster.Idle}
 	if f.doc, err = p.Buckets.Look(ctx, bucket); err != nil {
@@ -271,9 +269,8 @@ func (p *process) save(ctx context.Context, bucket string, r record) error {
 	return err
 }
 
-// compare compares the copies of a vbucket. It aborts, and sets the result done to false, if
-// comparisons are turned off meanwhile, or if [Scrubber.obstacle] reports a reason not to compare,
-// such as a running rebalance.
+// compare compares the copies of a vbucket. It gives up and returns false if comparisons are turned
+// off meanwhile, or if [Scrubber.obstacle] reports a reason to stop, such as a rebalance.
 func (p *process) compare(ctx context.Context, doc store.BucketDoc, vb uint16) (result []cluster.ReplicaDifference, done bool) {
 	return p.compareUnless(ctx, vbucket{doc.Name, vb}, func() bool { return p.obstacle(doc) != "" || p.Interval() == 0 })
 }

@@ -26,13 +26,13 @@ func AgentEndpoint(c *cluster.AgentConfig, node, addr string) kv.Endpoint {
 func OwnEndpoint(c *cluster.AgentConfig) kv.Endpoint {
 	own := AgentEndpoint(c, c.Node, cmp.Or(c.Local, c.Engine))
 	if c.Local != "" {
-		// The local port has no TLS, so never log in with PLAIN. While the engine is down, any user
-		// of the machine could listen on its port, and would be sent the password.
+		// The local port has no TLS, so remove PLAIN from the login mechanisms. While the engine is
+		// down, any user of the machine could listen on its port, and would be sent the password.
 		//
-		// AllowPlainAuth is needed for something else: a request that tells the engine to download
-		// files from another node contains the password. That request is only sent after SCRAM has
-		// proved that the listener is the engine. So allow it, provided that the engine can encrypt
-		// the download.
+		// With PLAIN removed, AllowPlainAuth doesn't affect the login. But package kv requires that
+		// flag before it sends a download request, which contains the password, without TLS. By
+		// then, SCRAM has proved that the listener is the engine. So set the flag if the engine can
+		// encrypt the download itself.
 		own.TLS = nil
 		own.TLSSource = nil
 		own.AllowPlainAuth = c.AllowPlainAuth || c.EngineTLS.CA != ""

@@ -17,7 +17,8 @@ import (
 // its own compatibility promise. A "carrier" is any of these structs, or a pointer to one. A
 // carrier supports a setting if it has the field that is named in the settings table.
 
-// fieldIn returns the setting's field in carrier, or the zero Value if carrier has no such field.
+// fieldIn returns the setting's field in a struct of bucket settings, or the zero Value if the
+// struct has no such field.
 func (s Setting) fieldIn(carrier any) reflect.Value {
 	all := reflect.Indirect(reflect.ValueOf(carrier))
 	if field := all.FieldByName(s.field); field.IsValid() {
@@ -39,7 +40,8 @@ func (s Setting) lookup(carrier any) (value string, given bool) {
 	return field.String(), true
 }
 
-// In returns the setting's value in carrier, in its canonical spelling, or "" if it isn't set.
+// In returns the setting's value in a struct of bucket settings, such as a [cluster.BucketConfig].
+// The value has its canonical spelling, and is "" if the setting isn't set.
 func (s Setting) In(carrier any) string {
 	value, _ := s.lookup(carrier)
 	value, wrong := s.values.check(value)

@@ -76,15 +76,14 @@ func EngineParameters(b cluster.BucketConfig) string {
 	return text.String()
 }
 
-// CacheAges are the periods for which the manager may let a cache keep its tombstones. A cache is
-// an ephemeral bucket that evicts documents when it is full. The first period is the default, and
-// the shorter ones are for a cache whose tombstones take up too much memory. None of them applies
-// if the user has set a tombstone age.
+// CacheAges are the tombstone ages that the manager chooses from for a cache, which is an ephemeral
+// bucket that evicts documents. The first is the default. The more memory the tombstones take up,
+// the shorter the age that the manager picks. It never overrides an age that the user has set.
 var CacheAges = [...]time.Duration{24 * time.Hour, 4000 * time.Second, 500 * time.Second, 50 * time.Second, 10 * time.Second, time.Second}
 
-// ExtendedQuota returns a memory quota plus a quarter. It is for ephemeral buckets that evict
-// documents. If replicas fill such a bucket on some node, replication into that node pauses. The
-// manager then briefly raises the node's quota to this value.
+// ExtendedQuota returns a memory quota plus a quarter. The manager briefly raises a node's quota to
+// this value if an evicting ephemeral bucket is so full that replication into the node has paused.
+// The extra room lets in the replicated deletions that will free memory.
 func ExtendedQuota(quota uint64) uint64 { return quota + quota/4 }
 
 // cacheAge returns an engine's tombstone age, or -1 if it has none or the bucket isn't a cache.
@@ -157,7 +156,8 @@ func (s Setting) consensus(t tally) string {
 	return ""
 }
 
-// Learn fills in the missing settings on which the engines agree. All servers must have reported.
+// Learn fills in each setting that is unset in b, if the engines agree on its value. Don't call it
+// until all of the bucket's servers have reported their settings.
 func Learn(b cluster.BucketConfig, reports Reports) cluster.BucketConfig {
 	for _, s := range tracked(b.Kind) {
 		if s.In(b) == "" {
@@ -205,13 +205,12 @@ func (s Setting) isMetByAny(b cluster.BucketConfig, reports Reports) bool {
 }
 
 // Adopt replaces a bucket's settings, which come from an outdated store, with those that the
-// engines report. If the engines disagree on a setting, one of them has missed an edit, and there
-// is no telling which. The operator then has to choose the value.
+// engines report. If the engines disagree, Adopt normally leaves the setting unset, for the
+// operator to decide.
 //
-// The engines can't be relied on for the tombstone age of an ephemeral bucket, because the manager
-// sometimes shortens that age by itself (see [CacheAges]). So the user's choice is published with
-// the bucket's map, and the caller passes it as chosenAge. chosenAge is empty if the map is from a
-// release before 0.9.
+// An ephemeral bucket's engines may report a tombstone age that the manager has shortened (see
+// [CacheAges]). So the caller passes the configured age, as published with the bucket's map. It is
+// empty if the map is from a release before 0.9.
 func Adopt(b cluster.BucketConfig, reports Reports, chosenAge cluster.Lifetime) cluster.BucketConfig {
 	if b.Kind == cluster.Ephemeral {
 		b.TombstoneAge = cmp.Or(chosenAge, b.TombstoneAge, "default")
@@ -279,10 +278,9 @@ func Problemf(nodes []string, format string, args ...any) cluster.HealthProblem 
 	return cluster.HealthProblem{Kind: cluster.ProblemSettings, Nodes: nodes, Text: fmt.Sprintf(format, args...)}
 }
 
-// describeUnlearned warns about a setting that has no stored value yet, while some engine runs with
-// a value other than the default. That engine would get the default at its next restart. If there
-// is no such engine, the result is nil. The warning also names the given servers, which haven't
-// reported their settings.
+// describeUnlearned returns a warning for a setting that has no value in the store yet (see
+// [Learn]). The manager gives a restarted engine the default for such a setting, so an engine with
+// another value would lose it. The result is nil if no engine reports another value.
 func (s Setting) describeUnlearned(b cluster.BucketConfig, reports Reports, silent []string, because string) []string {
 	t := s.tally(b, reports)
 	others := lists.Exclude(t.values(), s.initial)

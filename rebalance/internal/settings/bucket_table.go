@@ -21,15 +21,16 @@ type Setting struct {
 	// If no value is stored yet, it first takes one from the engines: see [Learn].
 	Tracked bool
 
-	// field is the setting's field in every struct that carries it.
+	// field is the name of the Go field that holds the setting, in structs such as
+	// [cluster.BucketConfig].
 	field string
 	// initial is the default.
 	initial string
 	values  values
 	// key is the engines' name for the setting, if they have it. Its statistic is "ep_" + key.
 	key string
-	// The field implied means that the engines' default for the setting is the same as ours, so the
-	// default value is not sent to them.
+	// implied is true if the engines have the same default for the setting as we do, so that the
+	// default needn't be sent to them.
 	implied bool
 	// ephemeral is a variant of the setting for ephemeral buckets, which may have its own default,
 	// allowed values and engine parameter. It is nil if the setting is the same for all buckets.

@@ -30,8 +30,8 @@ func (anyText) check(value string) (string, *WrongKey) { return value, nil }
 func (anyText) toEngine(value string) string           { return value }
 func (anyText) fromEngine(value string) string         { return value }
 
-// count describes a setting whose value is an integer. The least and most fields are its inclusive
-// bounds. An existing bucket may exceed the upper bound, up to the value of the tolerated field.
+// count describes a setting whose value is an integer from count.least to count.most, inclusive.
+// For a bucket that already exists, the upper bound is count.tolerated instead.
 type count struct{ least, most, tolerated int }
 
 func (c count) check(value string) (string, *WrongKey) {

@@ -165,8 +165,9 @@ func Check(c cluster.Config) (cluster.Config, error) {
 }
 
 const (
-	// MaxVBuckets is the largest number of vbuckets that engines accept. Embedded nodes accept one
-	// more, so a bucket of that larger size may already exist.
+	// MaxVBuckets is the most vbuckets that a new bucket may have, because Couchbase's engine
+	// accepts no more. An existing bucket may have one more, if it was created on nodes that are
+	// embedded in a Go program.
 	MaxVBuckets      = 65535
 	existingVBuckets = MaxVBuckets + 1
 
@@ -177,7 +178,8 @@ const (
 // configuration file, and Allowed is the text that follows "must be" in the error message.
 type WrongKey struct {
 	Key, Value, Allowed string
-	// counts means that the value is a count, as in "4 replicas".
+	// counts is true if Value is a number of things. The error message then puts it before Key, as
+	// in "4 replicas".
 	counts bool
 }
 
@@ -197,8 +199,8 @@ func WrongBucketSize(b cluster.BucketConfig) error {
 	return wrongCount("vbuckets", b.VBuckets, 1, MaxVBuckets).in(b)
 }
 
-// CheckNewBucket rejects a bucket name that engines don't accept. Embedded nodes may accept such a
-// name, so an existing bucket may have one.
+// CheckNewBucket rejects a bucket name that Couchbase's engine doesn't accept. Don't apply it to
+// existing buckets, which may have been created on nodes that allow more names.
 func CheckNewBucket(b cluster.BucketConfig) error {
 	if err := kv.CheckBucketName(b.Name); err != nil {
 		return invalidSetting(fmt.Sprintf("bucket %q: %v", b.Name, err))
@@ -397,8 +399,9 @@ type Live struct {
 	AutoFailover cluster.AutoFailoverSettings
 }
 
-// Commanded takes the throttle in effect, and returns it if an operator has set it at run time. It
-// returns nil if the throttle is equal to the one in the configuration.
+// Commanded returns the given throttle if it differs from the configured one, and nil otherwise.
+// Given the current throttle, it thus tells whether an operator has overridden the configuration at
+// run time.
 func (l *Live) Commanded(throttle *cluster.Throttle) *cluster.Throttle {
 	if *throttle == l.Throttle {
 		return nil

@@ -18,8 +18,8 @@ type Limit struct {
 	Total bool
 }
 
-// Interval is the longest time between two progress readings. If the work ends before the first
-// reading is due, none is taken.
+// Interval is the longest time that [Limit.Run] waits between two checks for progress. A call that
+// ends before the first check is due is never checked.
 const Interval = 5 * time.Second
 
 // Run calls the work function, and cancels its context if it exceeds the limit. The error then

@@ -15,12 +15,12 @@ import "time"
 type Watch[T comparable] struct {
 	last T
 	read bool
-	// since is when [Watch.Idle] first saw the current value of the reading.
+	// since is when [Watch.Idle] first saw the measurement that is stored in w.last.
 	since time.Time
 }
 
-// Advanced records reading, and reports whether it shows progress. It is for callers that run their
-// own timer, and restart it on progress.
+// Advanced records a new measurement, and reports whether it differs from the previous one. It is
+// for callers that run their own timer, and restart it on progress.
 func (w *Watch[T]) Advanced(reading T) bool {
 	advanced := w.read && reading != w.last
 	w.last, w.read = reading, true

@@ -92,7 +92,7 @@ type Privileges struct {
 }
 
 func privileges(given []cluster.Role) Privileges {
-	// without this, clients can't get the cluster map
+	// Every user gets SystemSettings, because clients need that privilege to get the cluster map.
 	p := Privileges{Domain: "local", Node: []string{"SystemSettings"}, Buckets: map[string][]string{}}
 	for _, role := range given {
 		name, bucket := split(role)

@@ -192,9 +192,9 @@ func (s *Service) MayChangeCollections(user, password, bucket string) bool {
 	return MayChangeCollections(a.Roles, bucket) && a.Hashes.accepts(password)
 }
 
-// Behind returns the nodes that may have an outdated list of users, each with the reason. A new
-// change to the list only counts once the first attempt to deliver it has ended. Failed-over nodes
-// are left out, unless they still serve a bucket.
+// Behind returns the nodes that may have an outdated list of users, each with the reason. A node
+// isn't reported for lacking a change while the first attempt to deliver that change is still
+// running. Failed-over nodes are left out, unless they still serve a bucket.
 func (s *Service) Behind() map[string]string {
 	s.mu.Lock()
 	awaited := s.awaited

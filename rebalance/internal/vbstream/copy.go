@@ -48,7 +48,8 @@ type Engine interface {
 // Part is the changes of a copy after the seqno From, up to To.
 type Part struct {
 	VB uint16
-	// UUID identifies the history that From belongs to. It isn't needed if From is 0.
+	// UUID is the vbucket UUID of the history that includes the starting seqno, [Part].From. It
+	// isn't needed if that seqno is 0.
 	UUID     uint64
 	From, To uint64
 	// IsIdle means that the copy receives no changes, so its open snapshot will never be complete.
@@ -58,14 +59,15 @@ type Part struct {
 	CannotFlush bool
 }
 
-// Copy streams a range of a copy's changes. Unlike [Reader.Stream], it is safe to use on a replica.
+// Copy streams the changes that a vbucket has in a range of seqnos. Unlike [Reader.Stream], it is
+// safe to use on a replica.
 //
-// Unless the stream fails, it has every key that changed in the range, in its version at part.To or
-// in a later one. Only purged tombstones are missing, and the unreadable documents that some
-// engines skip (see [SkipsUnreadable]).
+// A successful stream includes every key that changed in the range. Each document is at least as
+// new as it was at seqno part.To. Only purged tombstones are missing, and the unreadable documents
+// that some engines skip (see [SkipsUnreadable]).
 //
-// Before it streams, Copy waits for the changes to be persisted, and uses the given [Engine] for
-// that. ctx only applies to that wait, and not to the stream.
+// Copy first uses the given [Engine] to wait for the changes to be persisted. ctx applies to that
+// wait, but not to the stream.
 func (r *Reader) Copy(ctx context.Context, engine Engine, part Part) iter.Seq2[mcbp.Frame, error] {
 	request := mcbp.StreamRequest{
 		VBucket: part.VB, Flags: mcbp.StreamFlagIgnorePurged,
@@ -138,14 +140,15 @@ func awaitPersistence(ctx context.Context, engine Engine, part Part) (isCutOff b
 	return isCutOff, nil
 }
 
-// readDisk reads a disk-only stream, and checks that it reaches the requested end seqno. The check
-// is needed because the engine ignores that seqno for such a stream. It looks at the snapshot
-// marker rather than at the last change, because even a complete stream may have no change with
-// exactly that seqno.
+// readDisk reads a disk-only stream, and fails if the stream stops short of the requested end
+// seqno. That can happen because the engine sends whatever is on disk, regardless of the requested
+// end.
 func (r *Reader) readDisk(request mcbp.StreamRequest, yield func(mcbp.Frame, error) bool) {
 	request.Flags |= mcbp.StreamFlagDiskOnly
 	end := request.Start
 	for f, err := range r.Stream(request) {
+		// Take the end from the snapshot marker, because even a complete stream may have no change
+		// with exactly the requested seqno.
 		if err == nil && f.Opcode() == mcbp.OpDCPSnapshotMarker {
 			var marker mcbp.SnapshotMarker
 			marker, err = mcbp.ParseSnapshotMarker(f)
@@ -160,10 +163,12 @@ func (r *Reader) readDisk(request mcbp.StreamRequest, yield func(mcbp.Frame, err
 	}
 }
 
-// readCutOff reads a copy that was cut off in the middle of a snapshot. It uses an ordinary stream,
-// and leaves it open. The stream's cursor does no harm here, for two reasons. The copy receives no
-// changes, so none pile up behind the cursor. And the cursor won't be dropped, because engines only
-// drop a cursor that is behind the flusher's checkpoint.
+// readCutOff reads a copy whose replication stopped in the middle of a snapshot. A disk-only stream
+// would send nothing, so it uses an ordinary stream, and stops reading at the requested end.
+//
+// The stream stays open, and keeps a cursor in the engine's checkpoints. That is safe because the
+// copy receives no more changes: the cursor can neither hold up new checkpoints, nor fall behind
+// and be dropped.
 func (r *Reader) readCutOff(request mcbp.StreamRequest, yield func(mcbp.Frame, error) bool) {
 	for f, err := range r.Stream(request) {
 		if !yield(f, err) || err != nil || seqnoOf(f) >= request.End {
@@ -172,14 +177,12 @@ func (r *Reader) readCutOff(request mcbp.StreamRequest, yield func(mcbp.Frame, e
 	}
 }
 
-// readUnflushed reads a copy that the engine fails to write to disk. A disk-only stream would lack
-// the latest changes, so it uses an ordinary stream, which has a cursor in the engine's
-// checkpoints. That cursor costs no extra memory, because the stuck flusher keeps the checkpoints
-// in memory anyway.
-//
-// If the writes to disk succeed again, the engine might drop the cursor, which can crash a replica.
-// So readUnflushed tells the engine not to drop it.
+// readUnflushed reads a copy whose latest changes can't be persisted. A disk-only stream would lack
+// those changes, so it uses an ordinary stream. That stream's cursor costs no extra memory, because
+// the engine has to keep unpersisted checkpoints anyway.
 func (r *Reader) readUnflushed(request mcbp.StreamRequest, yield func(mcbp.Frame, error) bool) {
+	// If the disk recovers, the flusher may overtake this stream, and the engine could drop the
+	// stream's cursor. Forbid that, because it can crash a replica: see the top of this file.
 	if err := r.write(appendControl(nil, "supports_cursor_dropping", "false")); err != nil {
 		yield(nil, err)
 		return

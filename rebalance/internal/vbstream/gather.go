@@ -20,8 +20,8 @@ const (
 	gatherTime = 5 * time.Millisecond
 )
 
-// gathering saves wake-ups during a long stream. It has the kernel collect a batch of data in the
-// socket before it wakes the reader.
+// gathering is the state of an optimisation for long streams. The kernel is told to buffer a batch
+// of data before it wakes the reader, so that the reader wakes up less often.
 type gathering struct {
 	conn net.Conn
 	// reads counts how often data has been read from the socket since the current stream was
@@ -39,7 +39,8 @@ func (g *gathering) handleRead() {
 	}
 }
 
-// stop makes the next read return as soon as there is any data.
+// stop turns off the batching that [gathering.handleRead] has turned on, so that reads return
+// without delay again.
 func (g *gathering) stop() error {
 	if !g.isOn {
 		return nil

@@ -130,9 +130,10 @@ func appendControl(frames []byte, key, value string) []byte {
 // the node refuses the request, Stream only yields an error, which wraps the response's
 // [mcbp.Status].
 //
-// Only use Stream for an active. If the copy may be a replica, use [Reader.Copy], because an
-// ordinary stream can crash a replica. After a call of Stream or Copy, neither may be called again
-// unless [Reader.Idle] returns true.
+// Use [Reader.Copy] instead if the vbucket may be a replica. An engine that streams a replica from
+// memory can crash when it drops the cursor of a slow reader.
+//
+// After a call of Stream or Copy, neither may be called again unless [Reader.Idle] returns true.
 func (r *Reader) Stream(request mcbp.StreamRequest) iter.Seq2[mcbp.Frame, error] {
 	return func(yield func(mcbp.Frame, error) bool) {
 		var frames []byte

@@ -28,9 +28,9 @@ type Expiries struct {
 // computed.
 const clockResolution = 3 * time.Second
 
-// maxStall is how many seconds too early a document may expire because its engine had stalled.
-// After a stall, an engine serves the waiting requests before it updates its clock. So it counts
-// the maximum TTL of those documents from a time in the past.
+// maxStall is the tolerance, in seconds, for expiry times that are too early because an engine had
+// stalled. After a stall, an engine executes the waiting writes before it updates its clock, so it
+// counts their maximum TTL from a time in the past.
 const maxStall = 60
 
 // slack returns the tolerance, in seconds, for comparing times from two engines: their measured
@@ -39,14 +39,12 @@ func (e Expiries) slack() int64 { return int64((e.Skew + clockResolution).Second
 
 func (e Expiries) mayHaveExpired(d Document) bool { return d.Expiry() <= e.Now.Unix()+e.slack() }
 
-// explain reports whether a difference is harmless, because healthy copies can have it too. That
-// requires the two versions to be equal except for their expiry times. In addition, one of these
-// must hold:
+// explain reports whether a difference is harmless, because healthy copies can have it too. The two
+// versions must be equal except for their expiry times, and one of these must hold:
 //
-//   - The two times differ by no more than the possible skew between the nodes' clocks.
+//   - The times differ by no more than the possible skew between the nodes' clocks.
 //   - Both times are in the past.
-//   - The earlier time could have been set by the collection's maximum TTL, because it is no
-//     earlier than the time of the write plus that TTL.
+//   - The collection's maximum TTL accounts for the earlier time.
 func (e Expiries) explain(d Difference) bool {
 	if !d.OnlyInExpiry() {
 		return false
@@ -59,6 +57,8 @@ func (e Expiries) explain(d Difference) bool {
 	collection, _, err := mcbp.SplitCollection([]byte(d.Key()))
 	limit := e.Limits.Effective(collection)
 	written := min(int64(d.Active.CAS/1e9), e.Now.Unix()) // a CAS is a time in nanoseconds
+	// Each engine counts the maximum TTL from when it receives the document, which is at the time
+	// of the write or later. So that TTL can't produce an expiry before written+limit.
 	return err == nil && limit != maxttl.Unlimited && earlier+slack+maxStall >= written+limit
 }
 

@@ -17,7 +17,7 @@ type Replica struct {
 	Active, Node string
 }
 
-// Verdict is the result for one replica.
+// Verdict says whether one replica keeps up with its active, as determined by [Progress].
 type Verdict struct {
 	Replica
 	Why Why
@@ -36,11 +36,11 @@ type Why uint8
 const (
 	// Undecided means that another poll is needed.
 	Undecided Why = iota
-	// Equal means that the replica has the active's history, and everything that the active had at
-	// the first poll.
+	// Equal means that the replica shares the active's history, and has all the changes that the
+	// active had when the check began.
 	Equal
-	// Behind means that the replica lacks some of the changes that the active had at
-	// the first poll.
+	// Behind means that the replica lacks some of the changes that the active had when the check
+	// began.
 	Behind
 	// OtherHistory means that the replica is on another branch of history, or is ahead
 	// of its active.
@@ -74,8 +74,9 @@ type Progress struct {
 // replica holds the observations of one replica.
 type replica struct {
 	verdict Verdict
-	// goal is the active's seqno when it was first polled. high is the replica's latest seqno, and
-	// since is when the replica reached it.
+	// These fields track the replica's progress once it has been polled, which sets r.begun. The
+	// replica must reach r.goal, the first seqno that the active reported. r.high is the replica's
+	// latest seqno, and r.since is when r.high last changed.
 	begun      bool
 	goal, high uint64
 	since      time.Time
@@ -156,7 +157,8 @@ func (r *replica) judge(l Poll, now time.Time, stallTimeout time.Duration) (fina
 	return waited
 }
 
-// Verdicts returns the verdicts on all replicas, by vbucket.
+// Verdicts returns a [Verdict] for each replica, which says whether it keeps up with its active.
+// The slice is sorted by vbucket, and then by node.
 func (p *Progress) Verdicts() []Verdict {
 	verdicts := make([]Verdict, 0, len(p.replicas))
 	for _, r := range p.replicas {

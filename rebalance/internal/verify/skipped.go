@@ -39,11 +39,9 @@ func (d Documents) Keys() Documents {
 //
 // The callback is called for every entry of the keys-only stream. Its isSkipped argument is true if
 // the normal stream lacks that entry. Entries beyond the end seqno are never reported as skipped.
-//
-// A client may overwrite a document between the starts of the two streams, so that only the stream
-// that started first has the old version. MatchKeys starts the normal stream first, so that such a
-// version is rarely mistaken for a skipped one.
 func MatchKeys(docs, keys iter.Seq2[Document, error], end uint64, each func(key Document, isSkipped bool)) error {
+	// Start the normal stream first. Otherwise, if a client overwrote a document between the two
+	// starts, only the keys-only stream would have the old version, which would look skipped.
 	next, stop := iter.Pull2(docs)
 	defer stop()
 	doc, err, more := next()

@@ -45,17 +45,16 @@ type Result struct {
 	//   - ReplicaExpiresFirst: a document expires earlier in the replica than in the active.
 	//   - OtherFields: a document differs in something other than its expiry.
 	//
-	// If Truncated is true, a field may be set by a difference that didn't fit into memory, and
-	// that a second comparison therefore couldn't confirm.
+	// If Truncated is true, these fields may also reflect differences that were only temporary.
 	ActiveExpiresFirst, ReplicaExpiresFirst, OtherFields bool
-	// ActiveExpiry is the first Unix time at which the active will expire a document too early,
-	// compared with the replica. ReplicaExpiry is the first time at which the replica will do so,
-	// compared with the active. Each is 0 if there is no such document.
+	// ActiveExpiry is the earliest expiry, as a Unix time, of the documents that expire sooner in
+	// the active than in the replica. It is 0 if there are none. ReplicaExpiry is the same with the
+	// roles reversed.
 	ActiveExpiry, ReplicaExpiry int64
 
-	// These fields let the next comparison confirm this one's differences. The open map holds each
-	// difference under the hash of its document's key. The overflow array summarises the
-	// differences for which the map had no room.
+	// These fields let a second comparison check which differences persist, since concurrent writes
+	// cause temporary ones. The map holds each difference under the hash of its document's key. The
+	// array summarises the differences that didn't fit into the map.
 	open     map[uint64]mark
 	overflow [kinds]summary
 }
@@ -87,8 +86,8 @@ type mark struct {
 	expiry              uint32
 	kind                kind
 	inActive, inReplica bool
-	// lacking is set if only one of the two copies has the document at this seqno. It names the
-	// other copy. It is 0 if both copies have that seqno.
+	// lacking says which copy, the active or the replica, is missing this version of the document.
+	// It is 0 if both have a version with this seqno.
 	lacking side
 }
 
@@ -169,20 +168,16 @@ func (t *tally) add(m mark, d Difference) {
 	}
 }
 
-// isSuspect reports whether a difference may be real, and so is worth recording. The document is
-// identified by the hash of its key.
-//
-// In the first comparison, any difference may be real. In a later comparison, the previous one must
-// have found a difference for the same key, and one of these must hold:
-//
-//   - It found the same difference, at the same seqno.
-//   - It found a difference at a higher seqno. That version may still follow in the stream, or it
-//     may have been a tombstone that has since been purged.
+// isSuspect reports whether a difference is worth recording, given the hash of its document's key.
+// In the first comparison, every difference is. A later comparison only records the differences
+// that confirm what the previous one found.
 func (t *tally) isSuspect(hash uint64, m mark) bool {
 	if t.earlier == nil {
 		return true
 	}
 	was := t.earlier.open[hash]
+	// A version that is older than the one that differed before doesn't clear the key. The newer
+	// version may still follow in the stream, or may be a tombstone that has since been purged.
 	return m.seqno < was.seqno || (m.seqno == was.seqno && m.kind == was.kind && m.expiry == was.expiry)
 }
 

@@ -116,24 +116,21 @@ type CopyState struct {
 type OpenStreams struct {
 	Token
 	Streams map[uint16]string `json:"streams"`
-	// Resume opens the streams only if they can continue from where their copies are. A stream that
-	// would need a rollback fails with a *dcp.RollbackRefused. The manager then compares the
-	// copies. If it decides to allow the rollback, it sends the command again with Resume set to
-	// false.
+	// Resume is true if the streams must continue from where their copies are. A stream that would
+	// need a rollback fails with a *dcp.RollbackRefused. To allow the rollback, the manager
+	// compares the copies, and sends the command again without Resume.
 	//
-	// The rollback is only allowed if the connection to the producer is still the one on which it
-	// was refused. After a reconnect, the producer may have lost more data than the manager's
-	// comparison showed.
+	// That permission only holds while the worker keeps the same connection to the producer. A new
+	// connection may lead to a restarted producer, with less data than the manager has compared.
 	Resume bool `json:"resume,omitempty"`
 	// Patience limits how long the command waits for its streams to come up, if Resume is set.
 	// After that time, the worker goes on opening the remaining streams in the background, and
 	// doesn't report them as failed. The field is ignored if it is 0, and by agents of earlier
 	// releases.
 	Patience time.Duration `json:"patience,omitempty"`
-	// ConnectTimeout limits how long the command waits for a connection to a producer, if Resume is
-	// set. After that time, it reports a *dcp.NotConnectedError for each stream that has no
-	// connection. The worker keeps trying to open those streams in the background. The field is
-	// ignored if it is 0, and by agents of earlier releases.
+	// Patience limits how long a command with Resume waits for its streams to come up. The worker
+	// then opens the remaining streams in the background, and doesn't report them as failed. Zero
+	// disables this limit. Agents of earlier releases ignore the field.
 	ConnectTimeout time.Duration `json:"connect_timeout,omitempty"`
 }
 
@@ -150,9 +147,9 @@ type EndStreams struct {
 // touches.
 type EnableTraffic struct{ Token }
 
-// Release hands streams back to the node's replication manager, which reopens them automatically
-// after a crash. An operation such as a rebalance sends it when it has finished. It applies to the
-// streams that were opened with the same [Token].Owner.
+// Release ends an operation's ownership of the streams that it has opened: see [Token].Owner. From
+// then on, the node's replication manager reopens those streams if they break. An operation such as
+// a rebalance sends Release when it has finished.
 type Release struct{ Token }
 
 func (c SetState) String() string {
@@ -201,18 +198,16 @@ type Prepare struct {
 
 // EndReplications closes the replications into a node that no longer has any copies.
 //
-// It modifies the node, but unlike a [Change] it carries no epoch as a fencing token. The manager
-// no longer announces new epochs to such a node with [Prepare], so the node's worker would refuse
-// the current one.
+// Unlike a [Change], it carries no epoch as a fencing token. A worker only accepts the epoch of its
+// latest [Prepare] command, and the manager no longer sends Prepare to such a node.
 type EndReplications struct{}
 
-// Expel stops takeovers that the manager has lost control of, because it can't reach the consumers'
-// agents. Such a takeover could still change the state of a copy on its producer. So Expel is sent
-// to the producer, whose engine then closes all its streams to those consumers. That includes
-// ordinary replications, which simply reconnect.
+// Expel stops takeovers whose consumers' agents the manager can't reach. Such a takeover could
+// still change the state of a copy on its producer. So Expel is sent to the producer, whose engine
+// closes all its streams to those consumers. Ordinary replications simply reconnect.
 //
-// The command needs no epoch. The reply, [Expelled], comes once no takeover by those consumers can
-// change anything on the node.
+// The reply, [Expelled], comes once those takeovers can no longer change the node. Unlike a
+// [Change], Expel carries no fencing token.
 type Expel struct {
 	Consumers []string `json:"consumers"`
 }
@@ -410,13 +405,12 @@ type Copy struct {
 }
 
 // LastDurable returns an upper bound for the seqnos of the durable writes in the copy. This is
-// normally the high prepared seqno.
-//
-// But the high prepared seqno lags behind while a copy waits for its disk, as a replica does after
-// a backfill. The signs are that the copy has unpersisted changes, and has seen a later durable
-// write commit or abort. Any of its changes could then be a durable write. So the bound is raised
-// to c.Complete, the seqno up to which the copy has everything.
+// normally the high prepared seqno. While that seqno lags behind, the result is the seqno up to
+// which the copy has all changes.
 func (c Copy) LastDurable() uint64 {
+	// After a backfill, a replica's high prepared seqno lags until the changes are persisted. The
+	// sign is a completed durable write above that seqno. There is then no telling which of the
+	// copy's changes were durable writes.
 	if c.Completed > c.HighPrepared && c.Persisted < c.Complete {
 		return max(c.HighPrepared, c.Complete)
 	}

@@ -15,7 +15,8 @@ type Spec struct {
 	// worker reports.
 	Command Command
 	Answer  any
-	// Read means that the command changes nothing, so that any manager may send it.
+	// Read is true if the command changes nothing. Any manager may send such a command, whereas
+	// only the leader may send the others.
 	Read    bool
 	Scope   Scope
 	timeout func(Limits, Command) time.Duration
@@ -25,7 +26,8 @@ type Spec struct {
 type Scope int
 
 const (
-	// WholeBucket commands are ordered with all others.
+	// WholeBucket is the scope of commands that may affect any vbucket. Such a change waits for all
+	// earlier changes to the bucket, and later changes wait for it.
 	WholeBucket Scope = iota
 	// OneVBucket is the scope of commands that only affect the vbucket in their VB field. Such a
 	// change waits for earlier changes to that vbucket, but not for changes to other vbuckets.

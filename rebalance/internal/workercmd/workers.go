@@ -14,8 +14,8 @@ type Workers interface {
 	// they are already running.
 	Start(ctx context.Context, bucket, node string) error
 	// Stop stops a worker and its replications, if they are running. It closes the connections
-	// without sending anything to the node. The result says up to which seqnos the node may have
-	// acknowledged durable writes over these replications.
+	// without sending anything to the node. The result tells the caller which durable writes the
+	// node's replicas may already have acknowledged to their actives.
 	Stop(ctx context.Context, bucket, node string) (Confirmed, error)
 	// Worker returns the process to send commands to, for one bucket on one node. The process
 	// replies to each [Command] with an [Answer]. It answers reads at any time, and runs changes to
@@ -43,11 +43,11 @@ type Workers interface {
 // about a vbucket that has no entry.
 type Confirmed map[uint16]uint64
 
-// Block describes a node at the moment when a failover stopped writes on it. It is used later to
-// check that the engine hasn't restarted since, because only then may writes be allowed again.
+// Block describes a node at the moment when a failover stopped writes on it. Before writes are
+// allowed again, it is used to check that the same engine has been running ever since.
 //
-// A restart changes the ID in [Copies].Load, which is saved in the Load field. That ID may be
-// empty, so the UUIDs field also saves each copy's UUID, which changes if the engine crashes.
+// Its Load field is the ID from [Copies].Load, which changes at a restart. In case the node reports
+// no such ID, the UUIDs field has each copy's UUID, which changes after a crash.
 type Block struct {
 	Load  string
 	UUIDs map[uint16]uint64

@@ -3,15 +3,14 @@ package etcd
 // attempt is the state of one commit to etcd, whose transaction may have to be sent several times
 // before the outcome is known.
 type attempt struct {
-	// leader and last are the values that etcd's leader key and head key must still have for the
-	// transaction to apply. Every commit changes the head key, and the third field is the value
-	// that this one writes to it.
+	// The transaction only applies if etcd's leader key has the value at.leader, and its head key
+	// has the value at.last. It changes the head key to at.next.
 	leader, last, next string
 	// unanswered means that the transaction has been sent before, without a reply. So etcd may
 	// already have applied it, or may still do so.
 	unanswered bool
-	// checking means that the transaction is now sent with its conditions only, and without its
-	// writes. The reply shows whether etcd applied it when it was sent before.
+	// checking means that the transaction is now sent without its writes, to learn the outcome of
+	// an earlier try. If that try was applied, the reply shows the new value of the head key.
 	checking bool
 }
 

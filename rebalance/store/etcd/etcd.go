@@ -42,8 +42,10 @@ type Options struct {
 	// manager is always fit.
 	Fitness func() error
 	// Profile returns the information that this manager advertises to the others. It is called as
-	// often as Fitness, and may be nil. If the profile's ID has been retired, [OpenNow] fails.
-	// [Open] keeps waiting instead, so that the leader can see this manager and report it.
+	// often as Fitness, and may be nil.
+	//
+	// If the profile's ID belongs to a manager that is barred from leading, [OpenNow] fails with
+	// [ErrRetired]. [Open] blocks instead, so that the leader can see this manager and report it.
 	Profile func() Profile
 }
 
@@ -221,8 +223,8 @@ func (w *waiter) report(now Wait) {
 // elect finds out who the leader is, and returns the value of the leader key. If there is no
 // leader, it tries to make this manager the leader.
 //
-// A manager whose [Options].Fitness check fails lets the other standbys go first. It only tries
-// once there has been no leader for [unfitDelay]. Until then, elect returns "".
+// A manager whose [Options].Fitness check fails lets the other standbys go first. For such a
+// manager, elect returns "" until the cluster has been without a leader for [unfitDelay].
 func (w *waiter) elect(ctx context.Context, profile Profile, unfit bool) (leader string, err error) {
 	fresh := w.calls == nil
 	if fresh {

@@ -46,18 +46,16 @@ func (s *Store) readAnnouncements(ctx context.Context, from, before string) (all
 	return all, err
 }
 
-// Fitness returns an error if this manager is unfit to be the leader. It calls [Options.Fitness],
-// and returns nil if that isn't set.
-//
-// A leader that has never reached any agent uses the result to decide when to step down in favour
-// of a standby. It steps down sooner if it is unfit: see [store.Shared].
+// Fitness runs the application's check of whether this manager can act as the leader,
+// [Options.Fitness]. It returns nil if there is no such check. An error can make the leader step
+// down sooner: see [store.Shared].
 func (s *Store) Fitness() error { return s.options.Fitness() }
 
 // Managers returns [Profile].Managers, the number of managers that the cluster should have.
 //
-// The leader uses it to tell whether a manager is missing, and so might still run a release before
-// 0.8. In that case, the leader refuses bucket settings that would newly lock such releases out of
-// the store: see [store.Buckets.RequireBucketSettings].
+// The leader uses it to notice absent managers, whose release it can't check. While one is absent,
+// the leader won't start using bucket settings that make the store unreadable for releases before
+// 0.8: see [store.Buckets.RequireBucketSettings].
 func (s *Store) Managers() int { return s.options.Profile().Managers }
 
 // URLs returns this manager's own URL, from [Options].URL, and the URLs of all managers that the
@@ -71,11 +69,11 @@ type announcement struct {
 	stored *Standby // nil until it is stored in etcd
 }
 
-// announce writes a key to etcd that tells the leader that this standby is running. Until that has
-// succeeded, the leader reports the standby as missing.
+// announce writes a key to etcd that tells the leader that this manager is running. Until that has
+// succeeded, the leader reports the manager as missing.
 //
-// The caller chooses the key's prefix. It is normally standbysKey. A manager that has been retired,
-// and so must never lead, uses straysKey instead.
+// The key's prefix is standbysKey for a standby. It is straysKey for a retired manager, which may
+// never lead, but which the leader should report if it is still running.
 func (w *waiter) announce(ctx context.Context, under string, profile Profile, unfit error) {
 	a, standby := &w.announcement, Standby{Name: w.Name, URL: w.URL, BucketKinds: true, BucketSettings: true}
 	standby.ID, standby.Settings, standby.Expiring = profile.ID, profile.Settings, profile.Expiring

@@ -87,5 +87,6 @@ func hasIssued(issuer, c *x509.Certificate) bool {
 // Fingerprint returns the SHA-256 hash of a certificate, in hexadecimal.
 func Fingerprint(c *x509.Certificate) string { return fmt.Sprintf("%x", sha256.Sum256(c.Raw)) }
 
-// Name returns the short form of a subject or an issuer. It may contain any character.
+// Name returns the short form of a subject or an issuer. The result may contain control characters,
+// so sanitise it before printing it.
 func Name(n pkix.Name) string { return cmp.Or(n.CommonName, n.String()) }

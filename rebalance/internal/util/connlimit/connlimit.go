@@ -60,7 +60,8 @@ func (l *limit) handleStateChange(conn net.Conn, state http.ConnState) {
 	}
 }
 
-// makeRoom closes an idle connection, or the latest one if all others are busy.
+// makeRoom closes an idle connection to make room for a new one. If none is idle, it closes the new
+// connection instead.
 func (l *limit) makeRoom(latest net.Conn) {
 	closed, which := latest, "new ones, because all others are busy"
 	for conn, state := range l.conns {

@@ -52,7 +52,8 @@ func copyOf(v reflect.Value) reflect.Value {
 	return copied
 }
 
-// opaqueTypes caches the results of [isOpaque], because every event is copied.
+// opaqueTypes caches the results of [isOpaque], which would otherwise inspect a struct type's
+// fields each time that a value of the type is copied.
 var opaqueTypes sync.Map
 
 // hasReferences reports whether values of a type may refer to memory that has to be copied.

@@ -15,7 +15,8 @@ type Data struct {
 	// Code is the kind of error. If it is empty, or unknown to the reader, only the text and the
 	// causes are kept.
 	Code string `json:"code,omitempty"`
-	// Text is the whole error text, including the causes. It may be shortened if there is a code.
+	// Text is the error's message, including those of its causes. If Code is set, a long message is
+	// truncated, because the error can normally be rebuilt without it.
 	Text   string          `json:"text,omitempty"`
 	Fields json.RawMessage `json:"fields,omitempty"`
 	// Causes are the errors that it wraps.
@@ -35,7 +36,8 @@ type Codec struct {
 type Codecs struct {
 	// Known are tried in order.
 	Known []Codec
-	// Unknown restores an error whose type was not kept.
+	// Unknown builds an error from the text and causes in a [Data], if no codec in Known can decode
+	// it.
 	Unknown func(text string, causes []error) error
 }
 
@@ -157,8 +159,9 @@ func layer[E error](code string, leastCauses int, fields []string) Codec {
 	}
 	form := reflect.StructOf(kept)
 	cause := slices.IndexFunc(reflect.VisibleFields(kind), func(f reflect.StructField) bool { return f.Type == reflect.TypeFor[error]() })
-	// stored takes the struct of fields to keep, and returns a pointer to what goes into the JSON.
-	// That is the whole struct, or just its field if it has only one.
+	// The argument of this function is a struct with the error's fields that are to be encoded. The
+	// result points to the value to use for JSON: the whole struct, or its field if it has only
+	// one.
 	stored := func(all reflect.Value) any {
 		if len(fields) == 1 {
 			return all.Field(0).Addr().Interface()

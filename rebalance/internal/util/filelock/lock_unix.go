@@ -12,7 +12,7 @@ import (
 // releases the lock, and so does a crash.
 func Try(f *os.File, taken error) error { return try(f, syscall.LOCK_EX, taken) }
 
-// TryShared is like [Try], but only conflicts with the locks of Try.
+// TryShared is like [Try], but takes a shared lock, which several processes can hold at once.
 func TryShared(f *os.File, taken error) error { return try(f, syscall.LOCK_SH, taken) }
 
 func try(f *os.File, how int, taken error) error {

@@ -10,7 +10,8 @@ import (
 type Container struct {
 	// Memory is the container's limit. It is zero if there is none.
 	Memory Space `json:"memory,omitzero"`
-	// Root is the device of the root file system, or 0 if it is unknown.
+	// Root is the device number (st_dev) of the container's root file system, or 0 if it is
+	// unknown.
 	Root uint64 `json:"root,omitempty"`
 }
 
@@ -35,12 +36,9 @@ func (m *Meter) container() (c Container) {
 
 // containerLimit returns the memory limit of the engine's container, or the zero value if none is
 // known.
-//
-// If a release before 1.2 has started the engine, only its cgroup is on record, and not its
-// container. Until the engine restarts, containerLimit then assumes what those releases did: that
-// the engine shares the agent's container. It doesn't if the agent has PID 1, because the agent
-// then has a container to itself.
 func (m *Meter) containerLimit() Space {
+	// An engine that a release before 1.2 has started has no container on record. Assume that it
+	// shares the agent's container, unless the agent has PID 1, and so has a container to itself.
 	if !m.has(ContainerFile) && m.has(CgroupFile) && os.Getpid() != 1 {
 		return containerMemory(m.root)
 	}

@@ -86,7 +86,7 @@ type Report struct {
 }
 
 // Meter measures the machine of an engine. Its methods may be called from any goroutine. A nil
-// Meter only knows the time.
+// Meter is valid, but measures nothing.
 type Meter struct {
 	folder string
 	// root is the file system that has /proc and /sys.

@@ -2,8 +2,8 @@
 // limit, but container runtimes and other service managers may leave it at 1,024.
 package openfiles
 
-// Enough is a limit on open files that is high enough for all default connection limits. At or
-// above it, none of them has to be lowered.
+// Enough is a limit on open files that leaves room for the default numbers of connections. With
+// fewer files, the connection limits may have to be lowered to fit.
 const Enough = 16384
 
 // Advice says how to raise the limit.

@@ -57,8 +57,8 @@ type host struct {
 	running chan struct{}
 }
 
-// System uses the system's network and resolver. It is shared within the process, so that a manager
-// that becomes the leader still knows the addresses that it resolved as a standby.
+// System is the [Dialer] for the system's network and resolver. The whole process shares its cache
+// of addresses, so a standby manager still has them when it becomes the leader.
 var System = &Dialer{dial: new(net.Dialer).DialContext, lookupHost: net.DefaultResolver.LookupHost, hosts: map[string]host{}}
 
 // New returns a dialer that uses dial and lookupHost, either of which may be nil. If only dial is
