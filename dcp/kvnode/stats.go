@@ -165,10 +165,10 @@ type vbucketStats struct {
 	// end is the end seqno of the snapshot that the copy is receiving. If it is not receiving one,
 	// end equals the high seqno.
 	end uint64
+	// diskStart and diskEnd are the bounds of the snapshot that contains the newest seqno on disk.
+	diskStart, diskEnd uint64
 	// visible is the newest seqno that is not a prepare or abort. prepared and completed are the
 	// high prepared seqno and the high completed seqno.
-	diskStart, diskEnd uint64
-	// visible is the newest seqno that is not a prepare or abort.
 	visible, prepared, completed uint64
 	purged                       uint64
 }

@@ -54,10 +54,11 @@ type ReplicaDifference struct {
 	Kind    DifferenceKind `json:"kind"`
 	// Behind is how many changes a replica lacks.
 	Behind uint64 `json:"behind,omitempty"`
+	// Documents is how many documents were found to differ. The true number may be higher. Since
+	// 0.9.
+	Documents int `json:"documents,omitempty"`
 	// Keep recommends whose copy of the vbucket to keep: it names the node with the best copy. It
 	// is empty if that is not known. Since 0.9.
-	Documents int `json:"documents,omitempty"`
-	// Keep is the node with the vbucket's best copy, or empty if that is not known. Since 0.9.
 	Keep string `json:"keep,omitempty"`
 	// Text describes the difference, and Consequence explains its effect.
 	Text        string `json:"text"`

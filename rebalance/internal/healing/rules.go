@@ -121,14 +121,11 @@ type node struct {
 	health.Node
 	// Heard is when the node last answered, if it is up.
 	Heard time.Time
+	// HasAgent is true if the node has an agent. Connected is true if that agent answers.
+	HasAgent, Connected bool
 	// Witnesses are the other nodes that confirm that this node's engine is unresponsive. Either
 	// they replicate from the engine and hear nothing from it, or their agents have failed to reach
 	// it. The field is only set if this node's own agent doesn't answer.
-	HasAgent, Connected bool
-	// Witnesses are the other nodes that confirm that this node's engine is unresponsive. A witness
-	// either replicates from this node, and so would notice if the engine were alive, or has an
-	// agent that has failed to reach the engine. The field is only set if this node's own agent
-	// doesn't answer.
 	Witnesses []string
 	// BadDisk means that the node's disk has been failing for long enough to count as bad.
 	BadDisk bool

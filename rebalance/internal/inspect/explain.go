@@ -139,9 +139,9 @@ func roleIn(chain vbmap.Chain, node string) string {
 type vbucketFacts struct {
 	doc store.BucketDoc
 	vb  uint16
-	// failedOver names the members that are failed over, and active names all other members.
+	// copies are the vbucket's copies, as reported by the nodes.
 	copies []cluster.ExplainedCopy
-	// active and failedOver are the names of the active and the failed-over members.
+	// failedOver names the members that are failed over, and active names all other members.
 	active, failedOver []string
 	// unsafe reports whether failing over the given nodes would lose data in any bucket.
 	unsafe func(nodes []string) bool

@@ -107,9 +107,10 @@ type (
 	// Start starts a move. Its result is reported to [Mover.Done], [Mover.Aborted] or
 	// [Mover.Failed].
 	Start struct{ Plan Plan }
-	// Proceed answers [Mover.Ready]: the move may put its new chain into use.
+	// StartSet starts several moves together, as a [Set]. Each reports its result like a single
+	// move.
 	StartSet struct{ Plans []Plan }
-	// Proceed answers [Mover.Ready]: the move may begin its switch.
+	// Proceed answers [Mover.Ready]: the move may put its new chain into use.
 	Proceed struct{ VB uint16 }
 	// StopMove asks a move to stop if it still can.
 	StopMove struct{ VB uint16 }

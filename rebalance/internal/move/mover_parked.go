@@ -23,13 +23,12 @@ const (
 	mostParkedBytes = 128 << 20
 )
 
-// These sets track, by vbucket, the moves that [Mover.AwaitsDisk] has set aside. Each is a subset
-// of the previous one:
-//   - all: every such move.
-//   - building: those that create new copies.
-//   - unpersisted: those whose backfill isn't on disk yet.
+// parking tracks the moves that [Mover.AwaitsDisk] has set aside while they wait for their disks.
 type parking struct {
-	// ready is the queue of moves that have reported [Ready] and wait for [Proceed], oldest first.
+	// These sets hold the vbuckets of those moves. Each is a subset of the previous one:
+	//   - all: every such move.
+	//   - building: those that create new copies.
+	//   - unpersisted: those whose backfill isn't on disk yet.
 	all, building, unpersisted map[uint16]bool
 	// ready is the queue of parked moves that have finished waiting for their disks, oldest first.
 	ready []uint16

@@ -66,20 +66,17 @@ type Workers interface {
 	// after Stop has failed with the given error. The zero time means that there is nothing to wait
 	// for. If no such time is known, ok is false.
 	Dropped(node string, err error) (at time.Time, ok bool)
+	// Create creates the bucket again on a node that has lost it.
+	Create(ctx context.Context, bucket, node string) error
 	// Demote sets a node's copies of the given vbuckets to dead, if they are active. It works even
 	// after Stop has been called for the node.
-	Create(ctx context.Context, bucket, node string) error
+	Demote(ctx context.Context, bucket, node string, vbs []uint16) error
 	// Quiesce makes a node refuse writes, and then lets the caller wait for replication to drain.
 	// It polls the node's copies and passes them to the given function, until that function returns
 	// true or a timeout expires.
 	//
 	// The Block is nil unless the node is known to refuse writes. Quiesce works even after Stop has
 	// been called for the node.
-	Demote(ctx context.Context, bucket, node string, vbs []uint16) error
-	// Quiesce makes a node refuse writes, and then lets the caller wait for replication to drain.
-	// It polls the node's copies and passes them to the given function, until that function returns
-	// true or a timeout expires. It only returns a non-nil Block if the node is known to have
-	// blocked writes. The node needs no worker.
 	Quiesce(ctx context.Context, bucket, node string, enough func(
 		context.Context, map[uint16]kv.VBucketInfo,
 	) bool) (*workercmd.Block, error)

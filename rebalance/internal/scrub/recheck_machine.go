@@ -20,12 +20,8 @@ import (
 // the vbucket is compared once more: see findings.Finding.Recheck.
 
 const (
-	// If a vbucket is checked again and its copies still differ, all such checks pause, to limit
-	// the time spent on them. The pause is pauseFactor times as long as the check took, but at most
-	// maxPause.
-	//
-	// If a copy is still unreadable, the pause is always maxPause. Frequent failed reads would make
-	// the disk look broken, which could get the node failed over.
+	// A vbucket whose copies differ is compared again after firstDelay. The delay then doubles each
+	// time, up to maxDelay.
 	firstDelay, maxDelay = 15 * time.Second, 6 * time.Hour
 	// If a repeat comparison shows that a vbucket's copies still differ, all repeat comparisons
 	// pause. The pause is pauseFactor times as long as the comparison took, but at most maxPause.

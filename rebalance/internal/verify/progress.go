@@ -74,9 +74,8 @@ type Progress struct {
 // replica holds the observations of one replica.
 type replica struct {
 	verdict Verdict
-	// These fields track the replica's progress once it has been polled, which sets r.begun. The
-	// replica must reach r.goal, the first seqno that the active reported. r.high is the replica's
-	// latest seqno, and r.since is when r.high last changed.
+	// begun is set once the replica has been polled. goal is the active's seqno at that first poll.
+	// high is the replica's latest seqno, and since is when the replica reached it.
 	begun      bool
 	goal, high uint64
 	since      time.Time

@@ -42,13 +42,11 @@ type Rolling struct {
 	// restarted engine before its node is added back. That wait is extended for as long as the
 	// engine makes progress in loading its data.
 	Timeout, AddBackTimeout time.Duration
+	// Leader is the name of the leading manager's host, if it is known.
+	Leader string
 	// Ailing names the hosts with problems that a restart or upgrade may cure. The plan handles
 	// these hosts first. Otherwise it would get stuck, because it waits for the rest of the cluster
 	// to be healthy before it touches a host.
-	Leader string
-	// Ailing names the hosts with problems that a restart or upgrade may cure. The plan handles
-	// these hosts first, because it would wait for their problems to go away before touching any
-	// other host.
 	Ailing []string
 	// Marks are the names of the marker files in the [layout.Progress] folder, as fetched by
 	// [Planner.ProgressPlan].
