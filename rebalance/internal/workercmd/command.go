@@ -128,9 +128,10 @@ type OpenStreams struct {
 	// doesn't report them as failed. The field is ignored if it is 0, and by agents of earlier
 	// releases.
 	Patience time.Duration `json:"patience,omitempty"`
-	// Patience limits how long a command with Resume waits for its streams to come up. The worker
-	// then opens the remaining streams in the background, and doesn't report them as failed. Zero
-	// disables this limit. Agents of earlier releases ignore the field.
+	// ConnectTimeout limits how long a command with Resume waits for the connection to a producer.
+	// If a stream has no connection by then, the command reports a *dcp.NotConnectedError for it,
+	// but the worker keeps trying to open it in the background. The field is ignored if it is 0,
+	// and by agents of earlier releases.
 	ConnectTimeout time.Duration `json:"connect_timeout,omitempty"`
 }
 
