@@ -26,34 +26,33 @@ import (
 // purge is what the tracker knows about the purged tombstones of a vbucket. The zero value means
 // that it knows nothing.
 type purge struct {
-	// seqno bounds the tombstones that the vbucket's copies may lack. Whenever a copy is built or
-	// catches up, seqno is raised to the purge seqno of that copy's active.
+	// seqno is the highest purge seqno among the actives that the vbucket's copies were filled
+	// from. The copies may never have received the tombstones up to this seqno.
 	seqno uint64
-	// known means that no copy lacks a tombstone above seqno because of a purge on its source. If
-	// known is false, the true limit may be higher than seqno.
+	// known is false if seqno is only a lower bound, so that the copies may lack later tombstones
+	// too.
 	known bool
 }
 
 // ResumesFrom returns the lowest seqno from which a copy can resume its stream without missing a
 // deletion. That is the vbucket's purge seqno, because tombstones up to that seqno may be gone.
 //
-// If the purge seqno is unknown, a copy outside the chain can't resume at all, and the result is
-// [math.MaxUint64].
+// If only a lower bound of the purge seqno is known, members of the chain get that bound. Other
+// copies get [math.MaxUint64], and so can't resume.
 func (t *Tracker) ResumesFrom(key Key, chain vbmap.Chain) uint64 {
-	// For a member of the chain, a lower bound of the purge seqno is enough, because the moves that
-	// build new copies wait until the members have caught up.
+	// A member of the chain can safely resume from the lower bound. It can't have fallen behind a
+	// newly built copy, because a move waits for all members to catch up.
 	if p := t.purges[key.VB]; p.known || chain.Contains(key.Node) {
 		return p.seqno
 	}
 	return math.MaxUint64
 }
 
-// Sources returns, by node, the active vbuckets from which a replica has just caught up, according
-// to a poll. Before evaluating the poll, the caller must read the purge seqnos of these actives,
-// and pass them to [Tracker.Purged].
+// Sources finds the replicas that have just caught up in a poll, and returns their vbuckets,
+// grouped by the active's node.
 //
-// Such a replica lacks the tombstones that its active had already purged. [Tracker.ResumesFrom] has
-// to allow for that, in case the replica becomes active.
+// Before evaluating the poll, the caller must pass those actives' purge seqnos to [Tracker.Purged],
+// because the replicas never received the purged tombstones.
 func (t *Tracker) Sources(in Poll) map[string][]uint16 {
 	p := &poll{Poll: in}
 	sources := map[string][]uint16{}
@@ -88,9 +87,9 @@ func (t *Tracker) Purged(vbs []uint16, seqnos map[uint16]uint64) {
 	}
 }
 
-// DoubtPurges marks the purge seqnos of all vbuckets as unknown, so that [Tracker.ResumesFrom] lets
-// no copy outside a chain resume its stream. Call it if the tracker may have missed some moves,
-// because the copies that they built may lack more tombstones than the tracker knows.
+// DoubtPurges marks the purge seqnos of all vbuckets as unknown. Call it if the tracker may have
+// missed some moves, because a move can raise the purge seqno that [Tracker.ResumesFrom] must
+// report.
 func (t *Tracker) DoubtPurges() { t.Purged(slices.Collect(maps.Keys(t.purges)), nil) }
 
 func (t *Tracker) setPurge(vb uint16, p purge) {
@@ -98,16 +97,16 @@ func (t *Tracker) setPurge(vb uint16, p purge) {
 	t.purges[vb] = p
 }
 
-// noteUnwatchedBuild marks a vbucket's purge seqno as unknown if its new chain relies on a copy
-// that was still catching up, or that an interrupted move has built. The tracker has no record of
-// which tombstones such a copy lacks.
+// noteUnwatchedBuild updates a vbucket's purge seqno for a change of its chain. The last argument
+// is the new active's high seqno.
 //
-// The last argument is the new active's high seqno.
+// The purge seqno may become unknown, because the tracker can't tell which tombstones are missing
+// from a copy that was still catching up, or that an interrupted move has built.
 func (t *Tracker) noteUnwatchedBuild(vb uint16, before, after vbmap.Chain, high uint64) {
 	p := t.purges[vb]
 	if !t.inSync(Key{vb, after.Active()}) {
-		// The new active may have lost the end of the vbucket's history, and with it the purged
-		// part beyond its high seqno.
+		// The new active may lack the latest changes. Its history ends at its high seqno, so cap
+		// the purge seqno there.
 		p.seqno = min(p.seqno, high)
 	}
 	if source := before.Active(); after.Active() != source {

@@ -19,9 +19,8 @@ import (
 // A release that doesn't know a key drops it when it writes the record.
 type record struct {
 	Schema int `json:"schema"`
-	// UUID is the bucket's UUID, so that a new bucket of the same name ignores the record. While
-	// the bucket can't have any data yet, the suffix [untracked] is appended, to make older
-	// releases ignore the record too.
+	// UUID is the bucket's UUID, so that a new bucket of the same name ignores the record. It has
+	// the suffix [untracked] until clients may have written to the bucket.
 	UUID string `json:"uuid"`
 	// Noted is the time of the last poll whose results were stored.
 	Noted time.Time `json:"noted"`
@@ -66,9 +65,8 @@ type group struct {
 	// Undecided stores [Gap].Undecided. Older releases drop this field, which is safe: they keep
 	// assuming that the copy has lost writes, instead of waiting for evidence that it hasn't.
 	Undecided bool `json:"undecided,omitempty"`
-	// Excluded means that the replicas are proved to be out of their actives' topologies. Early
-	// releases wrote the JSON fields "covered" and "sealed" instead, which prove less and are
-	// ignored.
+	// Excluded stores [Gap].Excluded. Don't reuse the JSON keys "covered" and "sealed": early
+	// releases wrote them with a weaker meaning.
 	Excluded bool `json:"fenced,omitempty"`
 	// VBuckets lists the vbuckets of the copies as ranges, each with its first and its last
 	// vbucket.
@@ -120,8 +118,8 @@ func (t *Tracker) TakeRecord(uuid string) ([]byte, error) {
 // NotStored tells the tracker that the result of [Tracker.TakeRecord] may not have reached the
 // store, so that the next call returns a record again.
 //
-// The tracker needn't be rolled back. It records each action in advance, so it already allows for
-// actions that never happen.
+// The caller needn't undo its updates to the tracker. These announce changes to the cluster in
+// advance, and remain safe if the changes never happen.
 func (t *Tracker) NotStored() { t.dirty = true }
 
 func grouped(gaps map[Key]Gap) (groups []group) {

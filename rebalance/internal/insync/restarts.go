@@ -29,9 +29,9 @@ type incarnation struct {
 	// flush makes the node's seqnos drop, which would look like a crash. So the next poll skips the
 	// check for a crash, and clears this field.
 	Emptied bool `json:"emptied,omitempty"`
-	// Refused is set if the engine has refused the command to enable client traffic, and has served
-	// no clients since: see refused.go. It holds the ID of the [incarnation] that refused, which
-	// may be an earlier one.
+	// Refused is the ID of the last [incarnation] that refused to enable client traffic because it
+	// couldn't write to its disk. The field survives restarts, and is cleared once the node serves
+	// clients.
 	Refused string `json:"refused,omitempty"`
 }
 
@@ -50,15 +50,15 @@ type branchSummary struct {
 	// seqnos.
 	Seqnos uint64 `json:"seqnos"`
 	OnDisk uint64 `json:"on_disk,omitempty"`
-	// AllBranches is the sum of the newest failover UUIDs of all copies, whatever their states.
-	// Unlike Branches, this checksum isn't affected by a takeover.
+	// AllBranches is the sum of the newest failover UUIDs of all copies, whatever their states. A
+	// DCP takeover leaves this sum unchanged, because both copies keep their failover logs.
 	AllBranches uint64 `json:"all_branches,omitempty"`
 	// Written is the sum of the actives' high seqnos, and Saved the sum of their persisted seqnos.
 	Written uint64 `json:"written,omitempty"`
 	Saved   uint64 `json:"saved,omitempty"`
 	// Started is the sum of the actives' high seqnos when the engine last loaded its files. If the
-	// next start has the same sum, the files may have been rolled back, losing all writes in
-	// between: see unchanged.go.
+	// next start finds the same sum, either nobody has written in between, or the files were
+	// restored from a backup.
 	Started uint64 `json:"started,omitempty"`
 	// Sample is the newest failover log entry of one of the node's copies. If the entry is gone
 	// after a restart, the node's files have been replaced: see [Tracker.Suspects].
@@ -106,9 +106,9 @@ func (s branchSummary) hasSwappedSince(was branchSummary) bool {
 	return s.Branches != 0 && s.Branches != was.Branches && s.AllBranches == was.AllBranches
 }
 
-// next returns the summary that follows s, given the node's reply to a new poll. Unlike [traceOf],
-// it carries the fields Started and Branched forward. If the engine has restarted since s was made,
-// the caller must reset those two fields.
+// next returns s updated with the node's reply to a new poll. If the engine has restarted since s
+// was made, the caller must reset the result's Started and Branched fields, which refer to the
+// previous start.
 func (s branchSummary) next(answer workercmd.Copies) branchSummary {
 	now := traceOf(answer)
 	now.Started = s.Started
@@ -180,8 +180,8 @@ func (t *Tracker) isSameIncarnation(name string, answer workercmd.Copies) bool {
 	if was := t.incarnations[name].ID; was != "" && answer.Load != "" {
 		return was == answer.Load
 	}
-	// There are no IDs to compare. But a reload disables client traffic, and a manager only enables
-	// it again after checking for a crash.
+	// Without both [incarnation] IDs, go by whether client traffic is enabled. A reload disables
+	// it, and a manager only enables it after checking for a crash.
 	return answer.Admits
 }
 
@@ -241,10 +241,8 @@ func (t *Tracker) detectRestart(name string, answer workercmd.Copies) (found res
 func (r restart) mayBeCrash() bool { return r == killed || r == unproved }
 
 // setTrace records a node's latest [branchSummary], which is used to tell a clean restart from a
-// crash.
-//
-// It requests a write to the store for any change that matters to that decision. Ordinary growth of
-// the seqnos doesn't, and would cause a write at every poll.
+// crash. Ordinary growth of the seqnos doesn't mark the tracker as dirty, or every poll would cause
+// a write to the store.
 func (t *Tracker) setTrace(name string, now branchSummary) {
 	was := t.traces[name]
 	firstWrite := was.Written == was.Started && now.Written != now.Started
@@ -255,9 +253,8 @@ func (t *Tracker) setTrace(name string, now branchSummary) {
 }
 
 // refreshTraces updates the [branchSummary] of each node that serves clients and hasn't restarted.
-//
-// After a restart, a node that doesn't match its summary is taken to have crashed. So the summaries
-// must stay current during a rebalance, which moves copies while the janitor doesn't run.
+// Otherwise the changes that a rebalance makes to a node's copies would make its next clean restart
+// look like a crash.
 func (t *Tracker) refreshTraces(p *poll) {
 	for name, answer := range p.Answers {
 		if answer.Admits && answer.Load != "" && answer.Load == t.incarnations[name].ID && !p.At.Before(t.latest(name).at) {
@@ -281,10 +278,8 @@ func (t *Tracker) Emptied(name string) {
 }
 
 // successorForgot reports whether a vbucket's [SoleSuccessor] may have crashed and lost
-// acknowledged writes.
-//
-// That node may have become active before the map was updated, so no copy in the map's chain would
-// have those writes. The caller therefore sets [Gap].Forgot for each copy in the chain.
+// acknowledged writes. That node may have become active before the map was updated, in which case
+// every copy in the map's chain lacks those writes too.
 func (p *poll) successorForgot(c member) bool {
 	return p.restarts[p.Successors[c.VB]].mayBeCrash() && !p.serves(c.VB, c.active)
 }
@@ -297,9 +292,8 @@ func (t *Tracker) hasOlderFiles(name string, answer workercmd.Copies) bool {
 	n := t.node(name)
 	answer = asLoaded(answer)
 	if t.wasNeverAdmitted(name) {
-		// Compare the total seqnos of all copies with what they had persisted. The total of the
-		// actives alone could shrink without any loss, because the janitor may have set some of
-		// them to dead while client traffic was disabled.
+		// Check whether the node has less data than it had persisted before the restart. Count
+		// copies in every state, because the janitor may have set some actives to dead meanwhile.
 		return summary.Seqnos < was.OnDisk
 	} else if !n.lastAdmitting.Admits {
 		return (summary.Written < was.Saved && !summary.hasSwappedSince(was)) || summary.Seqnos < was.OnDisk
@@ -313,12 +307,12 @@ func (t *Tracker) hasOlderFiles(name string, answer workercmd.Copies) bool {
 }
 
 // Suspects returns the restarted nodes whose data files may have been replaced with older ones. The
-// caller must query these nodes to fill in [Poll].Newest. A node may appear in both results.
+// caller must query these nodes to fill in [Poll].Newest:
+//   - For a node in the first result, store the time of the newest change in its files.
+//   - For a node in the second result, store the zero time if its failover log lacks the given
+//     [Branch].
 //
-// For each node in aged, the caller reads the time of the newest change in the node's files.
-//
-// For each node in branches, the caller looks for the given failover log entry. If the entry is
-// gone, the caller sets the node's time to zero, which marks the files as replaced.
+// A node may appear in both results.
 func (t *Tracker) Suspects(answers map[string]workercmd.Copies) (aged []string, branches map[string]Branch) {
 	branches = map[string]Branch{}
 	for name, answer := range answers {
@@ -329,9 +323,9 @@ func (t *Tracker) Suspects(answers map[string]workercmd.Copies) (aged []string, 
 		if t.hasOlderFiles(name, answer) || (!t.wasNeverAdmitted(name) && !n.lastAdmitting.Admits && len(answer.Copies) > 0) {
 			aged = append(aged, name)
 		}
-		// A lost failover log entry normally means that the node's files were replaced. That
-		// doesn't hold if the engine couldn't write to its disk during its previous warm-up,
-		// because an entry from that warm-up was never persisted.
+		// If the sampled entry is gone from the copy's failover log, the files were replaced. Skip
+		// this check if the engine couldn't write to its disk, because the entry may never have
+		// been persisted.
 		if vbCopy, has := answer.Copies[sample.VB]; has && sample.UUID != 0 && sample.UUID != vbCopy.UUID && !t.HasRefused(name) {
 			branches[name] = sample
 		}
@@ -343,12 +337,12 @@ func (t *Tracker) Suspects(answers map[string]workercmd.Copies) (aged []string, 
 // lack changes that were made up to this long before the newest change in the files.
 const diskLag = 10 * time.Second
 
-// backdate moves a node's entry in [facts].savedUntil back, in case the node has restarted with
-// older files. The caller passes the time of the newest change in those files. The files are only
+// backdate records that a restarted node may have older files, and so may lack changes that it had
+// persisted. The caller passes the time of the newest change in those files. The files are only
 // trusted to have the changes up to [diskLag] before that time.
 func (t *Tracker) backdate(name string, newest time.Time, answer workercmd.Copies) {
-	// Engine 8.0 may report its start time instead of the time of the newest change. If the seqnos
-	// contradict the time, assume that the files may lack changes of any age.
+	// Distrust a recent time if the seqnos show that the node's files are old, because engine 8.0
+	// may report its start time instead. The files may then lack changes of any age.
 	if newest.After(t.node(name).persisting.began) && t.hasOlderFiles(name, answer) {
 		newest = time.Time{}
 	} else if !newest.IsZero() {
@@ -383,8 +377,8 @@ type persistGoal struct {
 	seqnos map[uint16]uint64
 }
 
-// disks holds, by node, the acknowledged changes that may not be on that node's disk yet. It
-// ignores copies that have a [Gap].
+// disks holds, by node, the acknowledged changes that the node's in-sync copies may not have on
+// disk yet.
 type disks map[string]*disk
 
 // disk is what one poll has shown about the unpersisted changes of a node.
@@ -392,15 +386,12 @@ type disk struct {
 	// unsaved holds, by vbucket, the high seqnos from this poll that the node has yet to persist.
 	// Later polls check for these seqnos: see [persistGoal].
 	unsaved map[uint16]uint64
-	// late keeps this poll from advancing the node's entry in [facts].savedUntil. There are two
-	// causes:
-	//   - The node hasn't yet persisted the seqnos of its [persistGoal].
-	//   - The node has a replica whose active is out of service, and may not have sent its last
-	//     changes.
+	// late means that this poll doesn't prove the node's disk to be any more up to date than
+	// before. Either the node hasn't reached its [persistGoal], or one of its replicas may have
+	// missed the last changes of a stopped active.
 	late bool
-	// reopens holds the former [Gap].Since of each copy that has just caught up, but hasn't
-	// persisted the changes yet. A crash would reopen those gaps, so the node's entry in
-	// [facts].savedUntil moves back to the earliest of these times.
+	// reopens has an entry for each copy that has just caught up, but only in memory. The entry is
+	// the time when the copy fell behind, since a crash could lose any change after that time.
 	reopens []time.Time
 }
 
@@ -415,8 +406,8 @@ func (t *Tracker) noteUnsaved(p *poll, c member, disks disks) {
 	if p.isStreaming(c) {
 		wanted = p.copy(c.VB, c.active).HighSeqno
 	}
-	// An active that is out of service may have stopped before it sent its last changes. So the
-	// replica's disk may lack changes even if the replica has nothing left to persist.
+	// If the active isn't serving clients, it may have stopped before it sent its last changes. So
+	// don't count the replica's disk as up to date, even with nothing left to persist.
 	orphaned := c.Node != c.active && !p.serves(c.VB, c.active)
 	if !p.hasAnswered(c.Node) || (saved >= wanted && !orphaned) {
 		return

@@ -11,8 +11,9 @@ func (t *Tracker) AfterRestore() {
 	for name := range t.silent {
 		t.silent[name], t.node(name).goneAtHandover = false, false
 	}
-	// Restarted nodes may have let clients in too, so forget their IDs and their seqnos at startup.
-	// If such a node still rejects clients, the next poll treats it as newly restarted.
+	// Nodes that were still closed to clients at the time of the backup may have served clients
+	// since. Forget what was recorded about their last restarts. If such a node is still closed,
+	// the next poll treats it as newly restarted.
 	for key := range t.unadmitted {
 		if t.wasNeverAdmitted(key.Node) {
 			delete(t.unadmitted, key)

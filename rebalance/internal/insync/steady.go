@@ -44,9 +44,8 @@ func (t *Tracker) timeIndependent(p *poll) bool {
 // [Tracker.keepIf], and may be nil.
 func (t *Tracker) isSteady(p *poll, last *Poll) bool { return p.Repeats(last) && t.timeIndependent(p) }
 
-// keepIf returns a clone of p for later calls of [Tracker.isSteady], or nil if a repeat of p would
-// have to be evaluated in full. The first argument says whether the evaluation of p found nothing
-// to do.
+// keepIf returns a clone of p if later polls with the same result need no evaluation, and otherwise
+// nil: see [Tracker.isSteady]. The first argument says whether p itself required no action.
 func (t *Tracker) keepIf(uneventful bool, p *poll) *Poll {
 	if uneventful && t.timeIndependent(p) && all(p.Map.Nodes(), p.hasAnswered) {
 		return p.Keep()

@@ -34,10 +34,9 @@ type facts struct {
 	// lose, so polls mark no copy as out of sync, even if it is missing. Once set, tracking stays
 	// set.
 	tracking bool
-	// epoch is the latest bucket epoch that the tracker has been told about. Every manager raises
-	// the bucket's epoch before it changes chains or topologies, but older releases don't update
-	// this field. So a higher epoch in the bucket's document reveals changes that the tracker may
-	// have missed: see [Tracker.CheckEpoch].
+	// epoch is the latest bucket epoch that any manager has stored with these facts. Older releases
+	// raise the bucket's epoch without updating this field, which lets [Tracker.CheckEpoch] detect
+	// that they may have changed the bucket.
 	epoch uint64
 	// noted is the time of the last poll whose results were stored. [Tracker.Observe] renews it
 	// whenever there is anything new to store, and otherwise after [storeInterval].
@@ -103,9 +102,9 @@ type evidence struct {
 	// up. This is its active's high seqno at the previous poll. It is only set while the active
 	// serves clients.
 	goals map[Key]uint64
-	// proofs holds each vbucket's unfinished [proof]. A removed replica may be needed for past
-	// durable writes until its proof is complete. Discarding an entry is always safe, because the
-	// tracker then keeps assuming that the replica is needed.
+	// proofs holds, by vbucket, the unfinished check that the remaining replicas have every durable
+	// write that a removed replica has confirmed. Discarding a [proof] is always safe, because the
+	// tracker then keeps assuming that they don't.
 	proofs map[uint16]proof
 
 	// handover approximates when this manager took over from the previous one. It is the time of
@@ -118,9 +117,9 @@ type evidence struct {
 	recordLost bool
 	// watched is what the last periodic poll has shown. [Tracker.Watch] sets it.
 	watched watched
-	// observed is the last poll that [Tracker.Observe] evaluated in full, provided that the poll
-	// left nothing to wait for. Otherwise it is nil. Observe skips its loop over the vbuckets while
-	// later polls have the same result: see steady.go.
+	// observed is the last poll that [Tracker.Observe] evaluated in full, or nil if that poll
+	// showed anything unresolved. Observe skips its loop over the vbuckets while later polls have
+	// the same result: see steady.go.
 	observed *Poll
 }
 
@@ -149,9 +148,9 @@ type node struct {
 	// goneAtHandover means that the node was already down when this manager took over from the
 	// previous one, according to the record that the previous manager stored.
 	goneAtHandover bool
-	// storedUntil is the node's entry in [facts].savedUntil as it was loaded from the store. That
-	// time comes from the previous manager's clock, so [Tracker.provedUntil] distrusts the entry
-	// while it still has this value.
+	// storedUntil is the time up to which the node had persisted all changes, according to the
+	// previous manager. [Tracker.provedUntil] distrusts this time, because that manager's clock may
+	// have been ahead of ours.
 	storedUntil time.Time
 	// snapshots holds the node's recent poll results, oldest first, for measuring how far replicas
 	// lag behind this node: see lag.go. Polls are left out if the node wasn't serving clients.
@@ -162,8 +161,8 @@ type node struct {
 	// the node is known to have persisted every change from before that poll.
 	persisting persistGoal
 	// confirmed holds, by vbucket, the highest seqno that the node's replica may have confirmed to
-	// its active. [Tracker.Dismiss] uses it to fail over other nodes while this node's engine
-	// doesn't answer.
+	// its active. A failover needn't hear from this replica if another copy has reached that seqno:
+	// see [Tracker.Dismiss].
 	//
 	// The node's agent reports these seqnos only once, so they are kept until the engine answers
 	// again.

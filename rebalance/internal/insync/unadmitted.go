@@ -38,9 +38,9 @@ func (t *Tracker) Compared(key Key) {
 	delete(t.unadmitted, key)
 }
 
-// LoadedUnknown returns, by node, the restarted actives whose seqno at startup needs to be read
-// again. Old agents report 0 in [workercmd.Copies].Loaded if they can't find that seqno, so a 0 is
-// suspect for any copy that isn't empty.
+// LoadedUnknown returns, by node, the restarted actives that have data, but whose high seqno at
+// startup is reported as 0. Old agents report 0 if they can't find that seqno, so the caller has to
+// read it from the engine.
 func (t *Tracker) LoadedUnknown(answers map[string]workercmd.Copies) map[string][]uint16 {
 	unknown := map[string][]uint16{}
 	for name, answer := range answers {
@@ -61,8 +61,8 @@ func (t *Tracker) LoadedUnknown(answers map[string]workercmd.Copies) map[string]
 // clients in since.
 func (t *Tracker) noteUnadmitted(p *poll, name string) {
 	for vb, vbCopy := range asLoaded(p.Answers[name]).Copies {
-		// After a second restart, keep the lower seqno. The file may by now include changes that
-		// the engine made on its own after the first restart.
+		// After a second restart, keep the lower of the two startup seqnos. Expirations since the
+		// first restart may have raised the seqno, which would hide lost writes.
 		earlier, again := t.unadmitted[Key{vb, name}]
 		if vbCopy.State == mcbp.VBucketActive && int(vb) < len(p.Map) && (!again || vbCopy.HighSeqno < earlier) {
 			t.unadmitted[Key{vb, name}] = vbCopy.HighSeqno
@@ -79,10 +79,9 @@ func (t *Tracker) pruneUnadmitted(p *poll) {
 	for key := range t.unadmitted {
 		chain := p.Map[key.VB]
 		gone := !chain.Contains(key.Node) || (p.hasAnswered(key.Node) && p.copy(key.VB, key.Node).State == mcbp.VBucketMissing)
-		// A stream into the restarted copy proves that the copy is in use. A stream out of it may
-		// be a stale report from before the restart. It only counts if the consumer's agent runs
-		// release 0.6, because such an agent reopens streams by itself. An empty Load identifies
-		// that release.
+		// The restarted copy is back in use if it has a stream. But another node's report of a
+		// stream from this copy may predate the restart, so ignore such reports. The exception is
+		// an agent of release 0.6 (its Load is empty), which may really have reopened the stream.
 		streams := func(other string) bool {
 			return p.follows(key.VB, key.Node, other) || (p.follows(key.VB, other, key.Node) && p.Answers[other].Load == "")
 		}

@@ -55,9 +55,9 @@ func (t *Tracker) judgeRestart(p *poll, key Key, chain vbmap.Chain) verdict {
 	if t.isDamaged(p, key, chain) || t.isOvertaken(p, key, chain) {
 		return damaged
 	}
-	// If the engine has the same data as at its previous start, its files may have been rolled
-	// back. Only the other copies can rule that out. A chain without replica slots has nothing to
-	// compare with, so its copy is trusted.
+	// An engine with the same data as at its previous start was either idle, or had its files
+	// restored from a backup. Only the other copies can tell which, so trust the copy if the bucket
+	// has no replicas.
 	if (p.restarts[key.Node] != unchanged && !p.before[key].Undecided) || len(chain) == 1 {
 		return intact
 	}
@@ -89,11 +89,11 @@ func (t *Tracker) isDamaged(p *poll, key Key, chain vbmap.Chain) bool {
 	case restart == stillRefusing:
 		return now.State != mcbp.VBucketActive
 	case restart == unproved:
-		// The node may have crashed, so the copy may have lost writes. But a copy had no writes to
-		// lose if it has been out of service since an earlier restart.
+		// The node may have crashed. That is harmless if the copy has been waiting to be checked
+		// since an earlier restart, because it has taken no writes meanwhile.
 		//
-		// A chain's only member isn't trusted to have been out of service, because an operator may
-		// have promoted it since the last poll.
+		// A chain's only member gets no such exemption, because an operator may have put it back
+		// into use since the last poll.
 		loaded, unadmitted := t.unadmitted[key]
 		waiting := p.before[key].Undecided || (unadmitted && now.HighSeqno >= loaded)
 		return !waiting || len(chain.Members()) == 1
@@ -102,10 +102,9 @@ func (t *Tracker) isDamaged(p *poll, key Key, chain vbmap.Chain) bool {
 	}
 }
 
-// stopWaiting makes it final that a restarted copy counts as having lost writes, until it has
-// caught up. While [Gap].Undecided is set, the other copies could still clear it by showing that
-// they have no later writes. A change of the chain calls stopWaiting, because those copies may be
-// leaving.
+// stopWaiting gives up waiting for the other copies to show that a restarted copy has lost nothing.
+// The copy then counts as having lost writes until it has caught up. It is called when the chain
+// changes, because the other copies may be leaving.
 func (t *Tracker) stopWaiting(key Key) {
 	if gap := t.gaps[key]; gap.Undecided {
 		gap.Undecided = false

@@ -60,19 +60,19 @@ func (t *Tracker) voters(vb uint16, chain vbmap.Chain) (count int, departed []st
 	}
 	departed = lists.Exclude(t.departed[vb], chain...)
 	count += len(departed)
-	// An older release may have removed copies without recording them, so allow for one in each
-	// slot that may have changed hands.
+	// An older release may have removed replicas without recording them. Count one such replica for
+	// each slot that is empty, or that may have been refilled.
 	if vacated := t.vacatedSlots(vb, chain); vacated > 0 && slices.Contains(t.departed[vb], unknownVoters) {
 		count, departed = count+vacated, append(departed, unknownVoters)
 	}
 	return count, departed
 }
 
-// vacatedSlots counts the replica slots of a chain for which the active's topology may still name a
-// previous occupant. These are the empty slots, and the slots whose replica may be new. A new
-// replica has [Gap].Forgot set until it has caught up.
+// vacatedSlots counts the replica slots of a chain that are empty, or whose replica may be new. The
+// active's topology is updated separately from the map, so it may still name the replicas that used
+// to be in those slots.
 //
-// A replica that has caught up is already in the topology, because managers of all versions set the
+// A new replica stops counting once it has caught up, because managers of all versions set the
 // topology before they open a stream.
 func (t *Tracker) vacatedSlots(vb uint16, chain vbmap.Chain) int {
 	return len(lists.Keep(chain[min(1, len(chain)):], func(node string) bool {
@@ -103,8 +103,8 @@ func (t *Tracker) CheckEpoch(doc store.BucketDoc) {
 // document. [Tracker.CheckEpoch] takes any unannounced epoch as a sign that an older release has
 // changed the bucket.
 func (t *Tracker) BeforeClaim(epoch uint64, chains vbmap.Map) {
-	// The next manager misreads the new epoch unless the tracker is stored. To save writes, store
-	// the tracker only if CheckEpoch would otherwise change its state.
+	// Unless the tracker is stored, the next manager attributes the new epoch to an older release.
+	// Save the write if that mistake would make no difference.
 	t.epoch = max(t.epoch, epoch)
 	for vb, chain := range chains {
 		t.dirty = t.dirty || t.vacatedSlots(uint16(vb), chain) > 0
@@ -114,8 +114,8 @@ func (t *Tracker) BeforeClaim(epoch uint64, chains vbmap.Map) {
 	}
 }
 
-// BeforeMoves tells the tracker that a rebalance is about to write a new epoch, like
-// [Tracker.BeforeClaim].
+// BeforeMoves is the counterpart of [Tracker.BeforeClaim] for a rebalance. It must be called before
+// the rebalance raises the bucket's epoch.
 //
 // Moves put every member of a chain into the topology, including replicas that had been left out.
 // So BeforeMoves also clears [Gap].Excluded for all replicas.
@@ -129,8 +129,8 @@ func (t *Tracker) BeforeMoves(epoch uint64) {
 func (t *Tracker) reinstateAll() {
 	clear(t.proofs)
 	for key, gap := range t.gaps {
-		// Clear Undecided too, because the copies that could show this one to be intact may leave
-		// the chain.
+		// Also assume the worst for a restarted copy that is waiting to be compared with the other
+		// copies, because those may leave the chain.
 		gap.Excluded, gap.Undecided = false, false
 		t.gaps[key] = gap
 	}
@@ -165,8 +165,8 @@ func (t *Tracker) Rechained(vb uint16, before, after vbmap.Chain) {
 	for _, node := range before {
 		t.stopWaiting(Key{vb, node})
 	}
-	// Do this even if no write has been seen yet, because clients may have written since the last
-	// poll.
+	// Record the leaving copies even if the bucket seems empty. They may have confirmed durable
+	// writes since the last poll.
 	for _, node := range lists.Exclude(before, after...) {
 		if !t.gaps[Key{vb, node}].Excluded {
 			t.departed[vb], t.dirty = lists.Union(t.departed[vb], []string{node}), true
@@ -192,9 +192,9 @@ func (t *Tracker) Moved(vb uint16, chain vbmap.Chain) {
 	delete(t.proofs, vb)
 }
 
-// proof tracks the check that a vbucket's durable writes no longer depend on some removed replicas.
-// It covers all copies that have left the chain, and at most one unresponsive replica that is still
-// in the chain.
+// proof tracks the check that a vbucket's durable writes would survive without the replicas that
+// are being dropped from its topology. Those are the copies that have left the chain, and possibly
+// one unresponsive replica.
 //
 // First the active must report a topology that omits those replicas, so they can confirm no further
 // writes. Then the remaining replicas must reach the active's seqno from that report, so they have
@@ -204,22 +204,20 @@ type proof struct {
 	// topology, or is "" if there is none. The replica still counts towards durable writes until
 	// this [proof] is complete.
 	excludes string
-	// sent is when the new topology, which omits the replica in the field excludes, had been
-	// delivered to the active. Earlier polls may show the old topology, so they don't advance the
-	// [proof].
+	// sent is when the active received the topology that omits the unresponsive replica. Earlier
+	// polls may show the old topology, so they don't advance the [proof].
 	sent time.Time
 	// The field active names the node that has reported the new topology, and is "" until there is
 	// such a report. If another node becomes the vbucket's active, the [proof] starts over.
 	active string
-	// seqno is the active's high seqno from the poll that first showed the new topology. Later
-	// writes can't depend on the removed replicas, because an active only counts the replicas in
-	// its topology.
+	// seqno is what the remaining replicas must reach to complete the [proof]. It is the active's
+	// high seqno when a poll first showed its topology without the dropped replicas.
 	seqno uint64
 }
 
-// prove uses a poll to advance a vbucket's [proof]. Once the remaining replicas have every write
-// that the removed ones may have confirmed, the tracker stops counting the removed replicas towards
-// durable writes.
+// prove uses a poll to check whether a vbucket still needs the replicas that were dropped from its
+// topology. Once the remaining replicas have every write that the dropped ones may have confirmed,
+// the tracker stops counting the dropped ones towards durable writes.
 func (t *Tracker) prove(p *poll, vb uint16, chain vbmap.Chain) {
 	proof, active := t.proofs[vb], p.copy(vb, chain.Active())
 	if (proof.excludes == "" && len(t.departed[vb]) == 0) || p.At.Before(proof.sent) {
@@ -260,9 +258,9 @@ func (t *Tracker) exclude(key Key) {
 	t.setGap(key, gap)
 }
 
-// Proving reports whether another poll is likely to complete a [proof], so that it is worth polling
-// again. That is so if the proof is only waiting for replicas to catch up, and all of those
-// replicas have streams.
+// Proving reports whether another poll is likely to show that a dropped replica is no longer needed
+// for durable writes. That is so if a [proof] is only waiting for replicas to catch up, and all of
+// those replicas have streams.
 func (t *Tracker) Proving(chains vbmap.Map, answers map[string]workercmd.Copies) bool {
 	for vb, proof := range t.proofs {
 		if proof.active != "" && all(chains[vb].Replicas(), func(node string) bool {
@@ -279,9 +277,10 @@ func (t *Tracker) Proving(chains vbmap.Map, answers map[string]workercmd.Copies)
 // of the active can't ignore it.
 const excludeAfter = 10 * time.Second
 
-// NextTopology returns the topology for an active that serves clients while one of its replicas is
-// unresponsive. A replica is left out once it has been unresponsive for [excludeAfter], provided
-// that the other copies are a majority. A failover then needn't wait for that replica.
+// NextTopology returns the topology for an active that serves clients. A replica is left out once
+// it has been unresponsive for [excludeAfter], provided that the other copies are a majority.
+// Otherwise the replica would hold up a failover, because it might have confirmed durable writes
+// that the other replicas lack.
 //
 // The second result names the replica that is newly left out, if any. Pass that name to
 // [Tracker.Excluding] once the active has accepted the topology. The third result reports whether

@@ -37,14 +37,14 @@ type watched struct {
 
 // watchedActive is what the polls have shown about a copy that should be active.
 type watchedActive struct {
-	// state is the copy's state at the latest poll. If client traffic to the node was disabled, the
-	// copy was of no use to clients, and counts as missing. In that case refusedAt is the time of
-	// that poll, and otherwise it is zero.
+	// state is the copy's state at the latest poll, and refusedAt is normally zero. If the node had
+	// client traffic disabled, state is set to [mcbp.VBucketMissing], and refusedAt to the time of
+	// the poll.
 	state     mcbp.VBucketState
 	refusedAt time.Time
-	// prepared is the copy's prepared seqno when it was first seen to be active. That value may
-	// stem from an earlier backfill rather than from a durable write, so only seqnos above it count
-	// as durable writes.
+	// prepared is the copy's prepared seqno when it was first seen to be active. The check for
+	// stuck durable writes ignores seqnos up to this one, because a backfill raises the prepared
+	// seqno even without durable writes.
 	prepared uint64
 	// stuck means that a durable write has been waiting for its confirmations for longer than
 	// [maxLag]. The replicas may already have the write, and merely be slow to confirm it.
@@ -145,13 +145,13 @@ func (t *Tracker) watchReplica(p *poll, c member) {
 	case !behind:
 		t.setGap(c.Key, Gap{Since: t.inSyncUntil(c.Node)})
 	case gap.Excluded && !Names(active.Topology, c.Node):
-		// Do nothing, even if the replica has caught up. It is still out of the active's topology,
-		// and deleting its [Gap] would lose the only record of that.
+		// The replica was dropped from the active's topology, and hasn't been put back yet. Keep
+		// its [Gap] even if it has caught up, because nothing else records that it was dropped.
 	case keepsUp && t.hasCaughtUp(p, c) && t.inSync(Key{c.VB, c.active}):
 		t.closeGap(c.Key)
-		// savedUntil ignored this replica while it was out of sync. If the replica hasn't persisted
-		// the changes that it has just received, a crash would lose them, so move savedUntil back
-		// to when the replica fell behind.
+		// If the replica has only caught up in memory, a crash would lose what it has just
+		// received. So record that the node's disk is only complete up to when the replica fell
+		// behind.
 		if vbCopy, until := p.copy(c.VB, c.Node), earlier(t.inSyncUntil(c.Node), gap.Since); vbCopy.Persisted < vbCopy.Complete {
 			t.savedUntil[c.Node], t.node(c.Node).persisting = until, persistGoal{began: until}
 		}

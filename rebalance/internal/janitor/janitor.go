@@ -34,9 +34,9 @@ type Parts struct {
 	Store   store.Store
 	// DivergedFolder is as in [cluster.Config].
 	DivergedFolder string
-	// TotalSave selects how Limits.Apply limits the saving of a copy's changes to a file. If true,
-	// it limits the total time, and otherwise the time without progress. TotalSave is true if the
-	// user has chosen the limit instead of leaving the default.
+	// TotalSave says that the timeout for saving a copy's changes to a file covers the whole save,
+	// rather than the time without progress. It is true if the user has set that timeout, which is
+	// [cluster.Limits].Apply.
 	TotalSave bool
 
 	Staleness *nodes.Staleness
@@ -53,8 +53,8 @@ type Parts struct {
 
 	Publisher *publish.Publisher
 	Events    *actors.Bus[cluster.Event]
-	// Maintenance tells whether a maintenance window is open. During a window, the janitor doesn't
-	// reload the buckets that a full disk has left unable to serve clients.
+	// Maintenance tells whether a maintenance window is open. The janitor postpones the reloading
+	// of buckets until the window has ended.
 	Maintenance *catalog.MaintenanceWindow
 	// Polls enables the periodic polls that check whether replicas keep up, independently of the
 	// janitor's runs.
@@ -294,9 +294,9 @@ func (p *process) run(ctx, waiting context.Context, request Request) (reports []
 	demoting.Go(func() {
 		p.Eraser.Try(ctx)
 		p.Demoter.DemoteFailedOver(ctx, false)
-		// Also try to demote the copies on failed-over nodes that don't respond, because the
-		// request may still reach their agents. This can take until a timeout, so skip it in
-		// requests for particular buckets. A rebalance makes one such request per bucket.
+		// Also try the failed-over nodes that don't respond, because their agents may still be
+		// reachable. This can take until a timeout, so skip it in runs for particular buckets,
+		// which a rebalance starts once per bucket.
 		if request.Buckets == nil && waiting.Err() == nil {
 			p.Demoter.DemoteFailedOver(waiting, true)
 		}
@@ -336,9 +336,8 @@ func (p *process) repair(ctx context.Context, request Request, bucket string, aw
 			!slices.ContainsFunc(doc.Map, func(c vbmap.Chain) bool { return c.Active() == vbmap.Undefined })
 	}
 	if !options.OnlyIfNeeded {
-		// Buckets are repaired in turn. The repair would read the bucket's document before it waits
-		// for its turn, which only helps the quick check of OnlyIfNeeded. So wait here, to let the
-		// repair start from the latest document.
+		// Buckets are repaired one after another. Wait for this bucket's turn now, so that the
+		// repair doesn't read the map early and then work from an outdated one.
 		awaitStart()
 	}
 	if request.Unattended {

@@ -27,8 +27,7 @@ func (j *Janitor) Promote(ctx context.Context, bucket string, vb uint16, node st
 	}
 	if errors.As(held, new(*cluster.HalfBuilt)) {
 		// No copy is complete, not even the one being promoted, which never finished its first
-		// backfill. Documents may be gone for good, so record a possible loss. Other promotions
-		// need no such record, because the copies that aren't chosen keep their changes.
+		// backfill. Documents may be gone for good, so record a possible loss.
 		doc, err := j.Buckets.Get(ctx, bucket)
 		if err != nil {
 			return err

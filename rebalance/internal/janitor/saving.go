@@ -23,12 +23,13 @@ import (
 // the manager if the node has no agent.
 type saver struct{ parts *Parts }
 
-// marks returns the store's record diverged/BUCKET, which was added in release 0.5. A copy gets a
-// [diverged.Mark] there when the janitor starts to save the changes that the active lacks.
+// marks returns the store's record diverged/BUCKET, which was added in release 0.5. Each
+// [diverged.Mark] there protects a diverged copy from being mistaken for an ordinary replica while
+// its changes are saved to a file.
 //
-// After the store is restored from a backup, outdated marks are harmless, because they no longer
-// match their copies. A missing mark usually just repeats the save. But if the save was
-// interrupted, the unmarked copy looks like an ordinary replica, and may be deleted unsaved.
+// If the store is restored from a backup, outdated marks are harmless, because they no longer match
+// their copies. If a mark is lost, the janitor usually just saves the copy again. But if the save
+// was interrupted, the copy may be deleted unsaved.
 func (s saver) marks(bucket string) *catalog.Cached[[]diverged.Mark] {
 	return catalog.Keep[[]diverged.Mark](s.parts.Store, "diverged/"+bucket)
 }

@@ -16,9 +16,8 @@ import (
 // may be moving. Failures are only logged, because they merely waste disk space until the janitor
 // tries again.
 func (j *Janitor) ReleaseSnapshots(ctx context.Context, doc store.BucketDoc) {
-	// Moves that transfer files require full eviction, so no other bucket has file snapshots.
-	// Whether the bucket is set to use such moves proves nothing, because that setting may have
-	// changed since.
+	// Only buckets with full eviction can have file snapshots. Don't check whether file-based moves
+	// are enabled, because they may have been turned off after a snapshot was made.
 	if config, err := j.Creator.Config(ctx, doc.Name); err != nil || config.Eviction != cluster.FullEviction {
 		return
 	}

@@ -249,8 +249,8 @@ func (b *standaloneBuckets) TakeOrConfigure(ctx context.Context, config cluster.
 }
 
 // CheckName returns an error if a request to create a bucket would fail because the name is in use.
-// A bucket that the janitor has adopted from a node without a manager doesn't count until it has
-// been configured, because the request would supply its settings.
+// The name counts as free if its bucket was taken over from a standalone node, and hasn't been
+// configured yet. The request then configures that bucket.
 func (b *standaloneBuckets) CheckName(ctx context.Context, bucket string) error {
 	if _, err := b.Buckets.Get(ctx, bucket); err != nil {
 		return catalog.IgnoreNotFound(err)

@@ -23,16 +23,15 @@ type past struct {
 	//
 	// Invariant: Raised implies Pending.
 	Raised bool `json:"raised,omitempty"`
-	// Origins lists the maximum TTLs that a new copy may start with, oldest first: see [origin].
-	// There can be several, because a flushed or recreated vbucket creates the collection anew,
-	// with its current maximum TTL.
+	// Origins lists the maximum TTLs that this collection was created with, oldest first. A new
+	// copy starts with one of them: see [origin]. There can be several, because a flushed or
+	// recreated vbucket creates its collections anew.
 	//
 	// Invariant: no two entries have the same Limit, there are at most [maxOrigins], and the
 	// default collection has none.
 	Origins []origin `json:"origins,omitempty"`
-	// Branches is the checksum that was passed to [History.After] at the last change of the
-	// collection's maximum TTL, or 0 if unknown. A different checksum at the next change means that
-	// a vbucket may have been flushed or recreated, which can add an [origin].
+	// Branches is a checksum that changes whenever a vbucket is flushed or recreated, or 0 if
+	// unknown. [History.After] records it at each change of the collection's maximum TTL.
 	Branches uint32 `json:"branches,omitempty"`
 }
 
@@ -41,9 +40,8 @@ type past struct {
 type origin struct {
 	// Limit is the collection's maximum TTL in seconds, 0 for none, or [inherited].
 	Limit int64 `json:"limit"`
-	// Highest is the highest maximum TTL that may have applied to the collection after its initial
-	// one, Limit, or 0 if there was none. It doesn't include the current setting, and never
-	// decreases.
+	// Highest is the highest maximum TTL that the collection may have had between Limit and its
+	// current setting. It is 0 if there was none in between, and it never decreases.
 	//
 	// If Highest is above Limit, the collection must not return to Limit: see [History.Check].
 	Highest int64 `json:"highest,omitempty"`
@@ -72,8 +70,8 @@ func Unknown(l Limits, raised bool) History {
 // AfterRestore returns a worst-case version of a [History] that comes from an outdated store, such
 // as a restored backup. The argument has the maximum TTLs from the same store.
 //
-// Those TTLs may have been raised since the backup. So the result assumes that every collection has
-// an increase that some copy lacks, and that new copies may start with the TTL from the backup.
+// Those TTLs may have been raised since the backup. So the result assumes that each was raised, and
+// that some copy has yet to persist the increase. It also records each as a possible [origin].
 func (h History) AfterRestore(l Limits) History {
 	after := History{}
 	for id := range l.exists {
@@ -94,16 +92,16 @@ func ceiling(own int64) int64 { return Limits{}.resolve(own) }
 
 // Check returns an error if changing the maximum TTLs from the first set to the second would make
 // new copies expire documents too early:
-//   - A collection must not return to its initial limit after a higher one. New copies would apply
-//     the initial limit to the documents written in between.
+//   - A collection must not return to its initial limit after a higher one. Its limit would seem
+//     never to have changed, so new copies would apply it to the documents written in between.
 //   - The default collection must not have a higher limit than the bucket. New copies start by
 //     applying the bucket's limit to that collection.
 //
 // See rules 3 and 4 in the package documentation.
 func (h History) Check(now, next Limits) error {
 	modified := now.Modified(next)
-	// If the default collection already has a higher limit than the bucket, only refuse the edits
-	// that could make matters worse.
+	// New copies apply the bucket's maximum TTL to the default collection, so that collection must
+	// not have a higher one. If it already has, only refuse edits that could make matters worse.
 	if next.ShortenNewCopies() && (next.resolve(inherited) < now.resolve(inherited) || slices.Contains(modified, defaultCollection)) {
 		return errors.New("the default collection can't have a higher maximum TTL than the bucket, or be exempt, " +
 			"because new copies would apply the bucket's limit to its documents; limit the other collections instead of the bucket")
@@ -136,14 +134,14 @@ func (p past) unusedAbove(limit int64) int64 {
 func (h History) MustWait(now, next Limits) bool {
 	bucket := next.resolve(inherited)
 	for id, p := range h {
-		// In a lagging copy, the collection may still inherit the bucket's limit, and would get the
-		// new, lower one.
+		// A lagging copy may not have received the collection's own maximum TTL yet, and would use
+		// the bucket's. Lowering the bucket's would make that copy expire documents too early.
 		if p.Pending && bucket < now.resolve(inherited) && bucket < next.Effective(id) {
 			return true
 		}
 	}
-	// A new change replaces an earlier increase in the DCP streams. A lagging copy would miss the
-	// increase, and apply the old limit to the documents written in between.
+	// A backfill only carries the latest change of a collection's maximum TTL. So a lagging copy
+	// could miss an earlier increase, and expire documents too early.
 	return slices.ContainsFunc(now.Modified(next), func(id uint32) bool { return h[id].Raised })
 }
 
@@ -172,11 +170,11 @@ func (h History) After(now, next Limits, branches uint32) History {
 	return after
 }
 
-// leave records that the collection is about to give up the given maximum TTL. The second argument
-// is the checksum described at [History.After].
+// leave records the collection's current maximum TTL, just before it is changed. The second
+// argument is a checksum that reveals flushed or recreated vbuckets: see [History.After].
 func (p *past) leave(own int64, branches uint32) {
-	// New copies may start with the old value if this is the collection's first change, or if a
-	// vbucket may have been flushed or recreated since the previous change.
+	// Find out whether some vbucket may have created the collection with the outgoing maximum TTL.
+	// That is so at the first change, and after a vbucket has been flushed or recreated.
 	isNewOrigin := branches == 0 || branches != p.Branches
 	p.Branches = branches
 	p.Origins = slices.Clone(p.Origins)
@@ -207,8 +205,8 @@ func (h History) IsPending() bool {
 }
 
 // Confirmed returns the [History] to store once all copies have persisted all changes of the
-// collections' maximum TTLs. The result keeps each [origin], because new copies may still start
-// with those values.
+// collections' maximum TTLs. The result has no pending changes, but still records the TTLs that the
+// collections were created with.
 func (h History) Confirmed() History {
 	confirmed := History{}
 	for id, p := range h {

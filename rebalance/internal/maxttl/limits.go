@@ -118,11 +118,11 @@ func (l Limits) Exceed(earlier Limits) bool {
 	return l.resolve(inherited) > earlier.resolve(inherited) || slices.ContainsFunc(earlier.Modified(l), isRaised)
 }
 
-// ExceedCopy reports whether l would give a newly built copy of a vbucket a higher maximum TTL, in
-// any collection, than an existing copy has. Such an existing copy has missed an increase and would
-// expire documents too early, so it should be rebuilt.
+// ExceedCopy reports whether an existing copy of a vbucket has too low a maximum TTL in any
+// collection, compared with a copy newly built under l. Such a copy would expire documents too
+// early, so it should be rebuilt.
 //
-// The map holds the existing copy's "collections-details" statistics.
+// The last argument holds the copy's "collections-details" statistics.
 func (l Limits) ExceedCopy(vb uint16, stats map[string]string) bool {
 	for id := range l.exists {
 		prefix := fmt.Sprintf("vb_%d:%#x:", vb, id)

@@ -36,7 +36,7 @@ const (
 	// Application is the author of ordinary changes, which an SDK or an operator requests.
 	Application Author = iota
 	// Restore marks a change that restores a backup. Such a change may use reserved system names,
-	// and is exempt from the rules for maximum TTLs. It therefore requires the privilege to send
+	// and is exempt from the rules for maximum TTLs. The user must have the privilege to send
 	// manifests to the engines.
 	Restore
 )

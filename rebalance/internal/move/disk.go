@@ -36,13 +36,12 @@ type diskWait struct {
 // seqnoToPersist returns the seqno that the move's copies must persist before the move continues.
 // Normally that is the old active's current high seqno.
 //
-// When a node is about to stop, a move that only reorders a chain can use the high seqno from the
-// start of the node's handover: see [Mover.ShareWait]. All buckets share the disks, so one wait
-// then serves them all.
+// After [Mover.ShareWait], a move that only reorders a chain may use the high seqno that was passed
+// to that call. The disks can then persist the writes for all such moves at once.
 func (p Plan) seqnoToPersist(now workercmd.Seqnos) uint64 {
 	was := p.earlier
-	// The earlier seqno isn't enough if there has been a durable write since, because the new chain
-	// didn't have to confirm that write.
+	// If there has been a durable write since [Mover.ShareWait], wait for the current seqno after
+	// all. The write only needed a majority of the old chain, so the new chain may lack it.
 	unchanged := now.Durable == workercmd.DurablePosition{UUID: was.UUID, Prepared: was.HighPrepared, Completed: was.Completed}
 	if p.isSwap() && was.State == mcbp.VBucketActive && was.UUID != 0 && unchanged {
 		return min(was.HighSeqno, now.High)
@@ -60,11 +59,11 @@ func (m *Mover) ShareWait(earlier map[string]workercmd.Copies, flushing []string
 	m.earlier, m.flushing = earlier, flushing
 }
 
-// earlierOf returns the vbucket's active copy from the snapshot that was passed to
-// [Mover.ShareWait].
+// earlierOf returns the state of the vbucket's active as it was passed to [Mover.ShareWait], which
+// lets the move wait for an older seqno.
 //
-// It returns the zero value unless all nodes that the move waits for have been seen to persist
-// changes. A stalled disk might have the writes from the snapshot, and yet persist no later ones.
+// It returns the zero value unless all the disks involved are known to make progress, because
+// waiting for an older seqno wouldn't reveal a stalled disk.
 func (m *Mover) earlierOf(p Plan) (was workercmd.Copy) {
 	if len(exclude(p.persisting(), m.flushing...)) == 0 {
 		was = m.earlier[p.From].Copies[p.VB]

@@ -142,8 +142,8 @@ var ahead = map[cluster.Step][]cluster.Step{
 	cluster.StepState:    {cluster.StepOpen},
 }
 
-// next returns the command that will follow the node's command of the current step. It returns nil
-// if the node has to wait for the other nodes in between.
+// next returns the command that a node may start as soon as it has finished the current step. It
+// returns nil if the node must first wait for the other nodes to finish that step.
 func (m *Machine) next(node string) workercmd.Command {
 	for _, step := range ahead[m.step()] {
 		for _, r := range m.requests(step) {
@@ -174,9 +174,9 @@ type Machine struct {
 	// The field lost records, by consumer, why a stream ended while the request to open it was
 	// still unanswered. When the answer arrives, the move fails with that error.
 	lost map[string]error
-	// reopen is the set of consumers that opened their stream ahead of time (see [ahead]), and lost
-	// it before the move requested it. Such a consumer answers the request with the saved result of
-	// its early attempt, so the move has to ask twice.
+	// reopen is the set of consumers that opened their stream early (see [ahead]), and have lost it
+	// since. Such a consumer answers the first request for the stream with an outdated success, so
+	// the move has to ask twice.
 	reopen map[string]bool
 	// leftovers are copies that could not be deleted.
 	leftovers []Failure

@@ -23,10 +23,8 @@ type Mover struct {
 	plans    map[uint16]Plan
 	inFlight map[uint16]Plan
 	// mostAfterBackfill limits how many moves may be past their backfill at once, not counting
-	// those that wait for a disk. If the store stops answering, these moves can't update the map
-	// after their takeovers, and clients can't find their vbuckets.
-	//
-	// It also limits the length of [parking].ready, and the batches of [Mover.nextSwaps].
+	// those that wait for a disk. This bounds the damage if the store fails: a vbucket is
+	// unavailable from its takeover until the map has been updated.
 	mostAfterBackfill int
 	parked            parking
 
@@ -46,18 +44,16 @@ type Mover struct {
 	bytes     byteLimit
 	backfills map[uint16]bool
 	checking  bool
-	// sizes estimates whether the vbuckets are nearly empty. If they are, up to mostSmall backfills
-	// may run at a time.
-	//
-	// [Mover.nextMoves] also uses mostSmall as the per-node limit for [Mover.proceed].
+	// sizes estimates whether the vbuckets are nearly empty. If they are, the limit on concurrent
+	// backfills rises to mostSmall. The same number limits how many moves [Mover.proceed] lets run
+	// on each node.
 	sizes     sizeSample
 	mostSmall int
 	// onlySwaps is true if all moves merely reorder their chains, and none creates or deletes a
 	// copy.
 	onlySwaps bool
-	// These two fields size the batches of [Mover.nextSwaps], and are nil until [Mover.Hurry] is
-	// called. The first is for new moves, and the second for moves that are ready for their
-	// takeover.
+	// starts sets how many new moves [Mover.nextSwaps] begins at once, and switches sets how many
+	// takeovers. Both fields are nil until [Mover.Hurry] is called.
 	starts, switches *urgentBatch
 	// These fields hold the arguments of [Mover.ShareWait], which let moves wait for fewer writes
 	// to be persisted.

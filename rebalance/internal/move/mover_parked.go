@@ -10,25 +10,25 @@ const (
 	// It bounds the work that must finish before a rebalance can pause, and that the janitor must
 	// undo after a failure.
 	mostParked = 512
-	// mostUnpersistedBytes limits the total unpersisted backfill of the moves that
-	// [Mover.AwaitsDisk] has set aside. Clients' writes queue behind that data on their way to the
-	// disk.
+	// mostUnpersistedBytes limits how much backfilled data may be waiting for the disks while
+	// further moves start. Clients' writes queue behind that data.
 	mostUnpersistedBytes = 16 << 20
 	// quotaShare lowers [mostUnpersistedBytes] in small buckets, to 1/quotaShare of the bucket's
 	// memory quota. An engine can't evict data before it is on disk, and refuses writes once its
 	// memory is full.
 	quotaShare = 16
-	// mostParkedBytes limits the total size of the new copies whose moves [Mover.AwaitsDisk] has
-	// set aside. Until a move ends and deletes the old copy, its vbucket takes up space twice.
+	// mostParkedBytes limits the total size of the new copies that may be waiting for the disks
+	// while further moves start. Until a move ends and deletes the old copy, its vbucket takes up
+	// space twice.
 	mostParkedBytes = 128 << 20
 )
 
 // parking tracks the moves that [Mover.AwaitsDisk] has set aside while they wait for their disks.
 type parking struct {
-	// These sets hold the vbuckets of those moves. Each is a subset of the previous one:
-	//   - all: every such move.
-	//   - building: those that create new copies.
-	//   - unpersisted: those whose backfill isn't on disk yet.
+	// These sets hold vbuckets. Each is a subset of the previous one:
+	//   - all: the vbucket's move is waiting for disks, or for its turn to continue.
+	//   - building: the move also creates new copies.
+	//   - unpersisted: the move's backfill isn't on disk yet.
 	all, building, unpersisted map[uint16]bool
 	// ready is the queue of parked moves that have finished waiting for their disks, oldest first.
 	ready []uint16
@@ -110,18 +110,16 @@ func (m *Mover) Ready(vb uint16) []MoverEffect {
 		return nil
 	}
 	if !m.parked.all[vb] {
-		// This move has counted against the limits on concurrent moves all along, so it needn't
-		// wait for room under them.
+		// [Mover.AwaitsDisk] didn't give this move's slot to another move, so it can continue at
+		// once.
 		return []MoverEffect{Proceed{vb}}
 	}
 	m.parked.ready = append(m.parked.ready, vb)
 	return m.next()
 }
 
-// proceed resumes at most the given number of moves that have reported [Ready], oldest first.
-//
-// The first argument limits how many moves per node may be running past their backfill. A move
-// stays queued if the node of its old or new active has reached that limit.
+// proceed resumes up to count moves that have reported [Ready], oldest first. A move stays queued
+// if the node of its old or new active already runs perNode moves that are past their backfill.
 func (m *Mover) proceed(perNode, count int) (effects []MoverEffect) {
 	if len(m.parked.ready) == 0 || count <= 0 {
 		return nil

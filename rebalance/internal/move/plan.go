@@ -42,11 +42,11 @@ type Plan struct {
 	// bytes, and whether it is small enough to be moved in a [Set].
 	items, bytes uint64
 	small        bool
-	// urgent is true if the move started after [Mover.Hurry], which lets it skip one wait for the
-	// disks.
+	// The field urgent is true if the move started after [Mover.Hurry], and so may skip the wait in
+	// [cluster.StepPersist].
 	//
-	// The second field is the old active's state in the snapshot passed to [Mover.ShareWait], or
-	// zero. See [Plan.seqnoToPersist] for its use.
+	// The field earlier is the old active's state as passed to [Mover.ShareWait], or zero. It lets
+	// the move wait for an older seqno to be persisted: see [Plan.seqnoToPersist].
 	urgent  bool
 	earlier workercmd.Copy
 }

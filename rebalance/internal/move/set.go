@@ -76,17 +76,17 @@ type batch struct {
 
 // setNode is what a [Set] keeps for each node that its moves involve.
 type setNode struct {
-	// These fields hold the moves' unsent requests to this node: those that modify it, and those
-	// that only read. Modifications wait for the node's first answer to a Query, which lists its
-	// streams and allows detecting a later restart.
+	// These fields hold the unsent requests that modify this node, and those that only read.
+	// Modifications wait for the node's first answer to a Query, because ApplyStates must list the
+	// node's existing streams, or it would close them.
 	changes, reads []call
 	// hasReading is set once the node has answered a Query. The field load then holds the ID that
 	// the engine was given when it loaded the bucket. If a later answer has another ID, the engine
 	// has restarted.
 	hasReading bool
 	load       string
-	// retain lists the streams into the node that ApplyStates must keep open, as a map from vbucket
-	// to producer. It includes the streams that the moves have yet to open.
+	// retain lists the streams into the node that ApplyStates must not close, as a map from vbucket
+	// to producer. The streams that the [Set] will open are listed in advance.
 	retain map[uint16]string
 	// restoring is true if the node may be trying to reopen a lost stream. ApplyStates would cancel
 	// that attempt, so it isn't sent to such a node.
@@ -264,9 +264,9 @@ func (s *Set) send(node string, command workercmd.Command, calls ...call) {
 // where possible. That may reorder them, which is harmless, because each move has at most one such
 // command queued for a node.
 func (s *Set) sendChanges(name string, n *setNode) {
-	// Leave [workercmd.Token].Owner empty. ApplyStates lists even the streams of vbuckets that
-	// aren't moving, and the node doesn't reopen a lost stream by itself if the stream has an
-	// owner.
+	// Leave [workercmd.Token].Owner empty. An owner would take control of every retained stream,
+	// even for vbuckets that aren't moving, and the node would stop reopening those streams by
+	// itself.
 	apply := workercmd.ApplyStates{Token: workercmd.Token{Epoch: s.epoch, Load: n.load}, Retain: n.retain}
 	var states []call
 	streams := map[string][]call{} // by owner
@@ -275,8 +275,8 @@ func (s *Set) sendChanges(name string, n *setNode) {
 		stream, _ := c.command.(workercmd.SetStream)
 		switch {
 		case isState && n.load != "" && !n.restoring:
-			// Add this state change to the node's ApplyStates command. That command needs n.load to
-			// detect a restart of the engine, whereas a separate SetState detects one by itself.
+			// Batch this state change into the node's ApplyStates command. This needs the ID of the
+			// engine's current run, without which ApplyStates couldn't detect a restart.
 			apply.States = append(apply.States, workercmd.CopyState{VB: state.VB, State: state.State, Topology: state.Topology})
 			states = append(states, c)
 		case stream.Producer != "":
@@ -380,9 +380,9 @@ func (s *Set) handleReading(b batch, value any, err error) {
 	}
 }
 
-// settle tries to answer a move's ReadSeqno or AwaitPersisted request, using a node's reply to a
-// Query. It returns false if the request needs another Query, usually because the seqno isn't
-// persisted yet.
+// settle tries to answer a move's ReadSeqno or AwaitPersisted request from a node's reply to a
+// Query, so that one Query serves all moves of the [Set]. It returns false if the request needs
+// another Query, usually because the seqno isn't persisted yet.
 func (s *Set) settle(c call, name string, reading workercmd.Copies) bool {
 	n, plan := s.nodes[name], c.move.plan
 	found, exists := reading.Copies[plan.VB]

@@ -101,8 +101,8 @@ type urgentBatch struct {
 }
 
 func (b *urgentBatch) begin(size int, now time.Time) {
-	// Don't estimate the speed of moves from a very small batch. Timing stops when only
-	// [swapStragglers] moves are still running, which would be almost at once.
+	// Don't time a very small batch. The measurement ignores the last [swapStragglers] moves, so it
+	// would end almost at once.
 	if b != nil && size >= swapBatch {
 		b.size, b.began = size, now
 	}

@@ -20,8 +20,8 @@ type byteLimit struct {
 	at       time.Time
 
 	// The field carried is the total traffic so far, in bytes, and afterSet is the total at the end
-	// of the last [Set]. Estimates of a backfill's size ignore the traffic up to then, because a
-	// Set only moves small vbuckets.
+	// of the last [Set]. A backfill's size is estimated from the average traffic per move since
+	// then, because a Set's small vbuckets would skew the average.
 	carried, afterSet uint64
 	done, running     int // number of backfills that have ended, and that are running
 }

@@ -34,11 +34,11 @@ func configKey(bucket string) string { return "bucket-config/" + bucket }
 // that map, and get the outdated settings.
 type StoredConfig struct {
 	cluster.BucketConfig
-	// TakenOver means that the bucket was taken over from a node that served it without a manager,
-	// and still has that node's settings.
+	// TakenOver means that the bucket was taken over from a standalone node, and still has that
+	// node's settings. While it is set, a request to create the bucket configures the existing one
+	// instead of failing.
 	//
-	// If a restore of the store sets it again, a request to create the bucket changes the existing
-	// bucket's settings.
+	// Restoring an old backup of the store can set it again, which allows a second such request.
 	TakenOver bool `json:",omitempty"`
 	// Compaction is nil if the bucket uses the cluster's settings.
 	Compaction *cluster.BucketCompaction `json:",omitempty"`
@@ -47,9 +47,8 @@ type StoredConfig struct {
 	// servers have confirmed it.
 	TTLRaised  time.Time `json:",omitzero"`
 	TTLRaising bool      `json:",omitempty"`
-	// TTLServers are the nodes that are known to have received the last increase of a maximum TTL,
-	// at that time or when they joined the bucket. Copies on other nodes may expire documents too
-	// early.
+	// TTLServers are the nodes that are known to have received the last increase of a maximum TTL.
+	// Copies on other nodes may expire documents too early.
 	TTLServers []string `json:",omitempty"`
 	// TTLHistory records the maximum TTLs that the bucket and its collections have had. Nil means
 	// that they are unknown, as after an older release has rewritten the settings without this
@@ -59,11 +58,12 @@ type StoredConfig struct {
 	TTLHistory maxttl.History `json:",omitzero"`
 	// TombstoneEdit is as in [publish.Settings].
 	TombstoneEdit time.Time `json:",omitzero"`
-	// Deleted is set if no bucket has this name now. It is the UUID of the last bucket that had the
-	// name. In that case the other fields are empty.
+	// Deleted is the UUID of the last bucket with this name, if that bucket has been deleted. The
+	// other fields are then empty. [Configs.NewDirectory] uses the UUID to give the next bucket a
+	// fresh directory.
 	//
-	// A restored store may not know of the last deletion. A new bucket may then get the deleted
-	// bucket's directory, and with it that bucket's empty collections.
+	// If a restore of the store loses the UUID, the next bucket may reuse the old directory, and
+	// inherit the deleted bucket's empty collections.
 	Deleted string `json:",omitempty"`
 }
 

@@ -218,22 +218,22 @@ func withDirectory(err error, config cluster.BucketConfig) error {
 		config.Directory, err)
 }
 
-// collections returns the parameter for CREATE_BUCKET that lists the bucket's collections. Engines
-// from 8.0 on need it, because they don't store the list on disk. Older engines ignore it.
+// collections returns the parameter for CREATE_BUCKET that holds the bucket's collections manifest.
+// Engines from 8.0 on need it, and older engines ignore it.
 //
-// The result is empty if the stored list could do harm on this node. The node then gets the list
-// later.
+// The result is empty if the stored manifest could make the node's copies diverge or drop
+// collections. The node then gets the manifest later.
 func (c *Creator) collections(ctx context.Context, bucket, node string) (string, error) {
 	doc, err := c.buckets.Get(ctx, bucket)
 	name := c.members.OwnName(node)
-	// A node that isn't one of the bucket's servers may have old active copies. They would record
-	// the new collections, and so diverge from the real actives.
+	// Send no manifest to a node that isn't one of the bucket's servers. It may have old active
+	// copies, which would apply the manifest and so diverge from the real actives.
 	if err != nil || len(doc.Collections) == 0 || !slices.Contains(doc.Servers, name) {
 		return "", catalog.IgnoreNotFound(err)
 	}
 	record, unreadable := collections.ParseRecord(doc.Collections)
-	// The engine drops every collection that the list lacks. So only send the list if this node is
-	// known to have had the same one, and the store is up to date.
+	// The engine drops every collection that the manifest lacks. So only send the manifest if this
+	// node has already received it once, and the store is up to date.
 	if unreadable == nil && record.IsOn(name) && c.guard.Pass(ctx, Change, bucket, "") == nil {
 		return "collection_manifest=" + base64.RawURLEncoding.EncodeToString(record.Text()) + ";", nil
 	}

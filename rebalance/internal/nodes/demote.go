@@ -213,8 +213,8 @@ func (d *Demoter) DemoteFailedOver(ctx context.Context, silent bool) {
 	}
 	var buckets task.Group // in parallel, because a frozen engine delays each bucket
 	for _, doc := range docs {
-		// Don't demote the nodes that this bucket still depends on, such as a node that was failed
-		// over in other buckets only. The janitor and the moves take care of their copies.
+		// Skip the failed-over nodes that may serve this bucket again when they return, for example
+		// because this bucket couldn't be failed over safely.
 		buckets.Go(func() { d.demoteIn(ctx, doc, lists.Exclude(nodes, d.members.AwaitedBy(doc)...)) })
 	}
 	buckets.Wait()

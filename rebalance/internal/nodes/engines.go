@@ -431,9 +431,9 @@ func (e *Engines) CheckNew(ctx context.Context, node cluster.Node, also func(ctx
 	seen, _ := e.LastSeen(node)
 	var err error
 	if seen.Taken != nil {
-		// The engine belongs to another cluster. Accept it if we have already added a node of that
-		// cluster. A manager that has lost its store recovers by adding all nodes of its old
-		// cluster, and leaves them unchanged until [Engines.Claim].
+		// The engine belongs to another cluster. Accept it if one of our members belongs to that
+		// cluster too. This lets a manager that has lost its store add the remaining nodes of its
+		// old cluster.
 		if !seen.Taken.CouchbaseServer && slices.ContainsFunc(members, func(known cluster.Node) bool {
 			engine, ok := e.LastSeen(known)
 			return ok && engine.Taken != nil && engine.Taken.UUID == seen.Taken.UUID

@@ -134,12 +134,12 @@ func (n *Nodes) mayErase(ctx context.Context, bucket, node string) error {
 	return nil
 }
 
-// DoubtErasures suspends the flushes and deletions of a bucket that some nodes have yet to carry
-// out, until all nodes have answered. If the store is outdated, they may long be complete, and
-// repeating them would delete new documents.
+// DoubtErasures suspends a bucket's pending flushes and deletions until the bucket's servers
+// confirm that the store is up to date. An outdated store may list a flush that is already
+// complete, and repeating it would delete new documents.
 //
-// If the bucket has no other server that could confirm the store, DoubtErasures avoids that risk by
-// cancelling them.
+// Only servers with nothing to erase can confirm the store. If there are none, DoubtErasures
+// cancels the flushes and deletions.
 //
 // It must be called before [Nodes.ResumeErasures].
 func (s *Staleness) DoubtErasures(ctx context.Context, bucket string) error {
@@ -158,9 +158,8 @@ func (s *Staleness) DoubtErasures(ctx context.Context, bucket string) error {
 // bucket's stored state from its nodes. They may already be complete, and repeating them would
 // delete new documents.
 //
-// [Staleness.checkErasures] can't decide this case, because it compares map revisions. The servers
-// may have missed the latest map, and writes to an outdated store may have raised its revision
-// above theirs.
+// [Staleness.checkErasures] won't do here. It trusts the store if no server has a higher map
+// revision, but even an outdated store's revision grows with each write.
 func (s *Staleness) CancelErasures(ctx context.Context, bucket string) error {
 	if err := s.eraser.Forget(ctx, bucket); err != nil {
 		return err
@@ -169,10 +168,12 @@ func (s *Staleness) CancelErasures(ctx context.Context, bucket string) error {
 	return nil
 }
 
-// checkErasures drops a bucket's pending flushes and deletions unless the bucket's other servers
-// confirm that the store is up to date. An outdated store may list some that are already complete.
+// checkErasures asks a bucket's servers whether the store is up to date. If so, it resumes the
+// bucket's pending flushes and deletions. Otherwise it drops them, because they may already be
+// complete.
 //
-// If one of those servers doesn't answer, checkErasures fails and drops nothing.
+// It only asks the servers that have nothing to erase, and fails without deciding if one of them
+// doesn't answer.
 func (s *Staleness) checkErasures(ctx context.Context, bucket string) error {
 	pending, witnesses, err := s.pendingErasures(ctx, bucket)
 	if err != nil {

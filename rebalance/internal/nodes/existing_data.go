@@ -36,9 +36,9 @@ func (c *Creator) ExistingData(ctx context.Context, nodes []string, config clust
 			}
 		}
 	}
-	// The inferred number of vbuckets is too low if the highest ones were on nodes that are gone.
-	// Gaps among the lower vbuckets are a sign of such a loss. In that case, accept the existing
-	// data if the inferred number is more than half of the configured one.
+	// The highest vbucket found gives too low a count if higher ones were on nodes that are gone.
+	// Gaps among the lower vbuckets suggest such a loss. In that case, accept more than half of the
+	// configured count, because real counts are normally powers of two.
 	isPartial := len(found) < size && config.VBuckets/2 < size && size < config.VBuckets
 	if len(used) == 0 || size == config.VBuckets || isPartial {
 		return used, nil

@@ -35,7 +35,7 @@ type Purpose struct {
 	// left says whether to refuse the action, or to erase first, if the node has documents left
 	// over from a flush or deletion that it has missed.
 	left leftRule
-	// stranger forbids the action on a node that has served a different bucket with the same name
+	// The field stranger requires that the node hasn't served a different bucket with the same name
 	// while it was disconnected. See [Staleness.RefuseStrangers].
 	stranger bool
 }
@@ -60,7 +60,7 @@ var (
 	await = Purpose{engine: ifStillOurs}
 	// Change holds the checks for changing a bucket's copies or collections.
 	Change = Purpose{store: ifConfirmed}
-	// create holds the checks for creating a bucket on a node.
+	// create lists the checks that must pass before a bucket is created on a node.
 	create = Purpose{engine: ifStillOurs, left: erasedUnderLock}
 	// Erase holds the checks for unloading a bucket, and for deleting the documents of a flushed or
 	// deleted bucket.
@@ -94,8 +94,8 @@ var (
 	changeCopies    = Purpose{left: unlessLeft}
 	endReplications = Purpose{}
 	publishMap      = Purpose{engine: unlessForeign, twoNames: true, store: ifConfirmed, stranger: true}
-	// publishElse holds the checks for everything that the publisher does on a node besides sending
-	// a bucket's map, such as reading the node's collections manifest.
+	// publishElse lists the checks that must pass before the publisher does anything on a node
+	// other than send a bucket's map, such as read the collections manifest.
 	publishElse = Purpose{engine: unlessForeign, twoNames: true}
 )
 

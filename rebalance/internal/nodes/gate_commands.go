@@ -5,13 +5,13 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
-// A bucket is held while its nodes have, or may have, something newer than the store. Commands that
-// are based on an outdated store could destroy data. So by default, every command that changes a
-// held bucket is refused, whatever [Purpose] its sender has named. This file lists the exceptions.
+// While a bucket's nodes may have newer state than the store, commands that are based on the store
+// could destroy data. So by default, every command that changes such a bucket is refused. This file
+// lists the exceptions.
 //
-// The exceptions must let an operator end the hold. Rebuilding the store from the nodes (an
-// adoption) needs to load and read the bucket. Removing a node, or correcting its address, needs to
-// end replications.
+// The exceptions let an operator resolve the situation. Rebuilding the store from the nodes
+// requires loading and reading the bucket. If a node is at fault instead, removing it or correcting
+// its address requires ending its replications.
 
 // purposeOfChange returns the [Purpose] whose checks a bucket-changing command has to pass.
 func purposeOfChange(command any) Purpose {
@@ -25,8 +25,8 @@ func purposeOfChange(command any) Purpose {
 		if !c.HasManifest {
 			return whileHeld
 		}
-	// DeleteEmpty can't destroy data, because it only deletes a bucket that has no vbucket copies
-	// on the node.
+	// Allow DeleteEmpty even if the store may be outdated. It can't destroy data, because it only
+	// deletes a bucket that has no vbucket copies on the node.
 	case enginecmd.DeleteEmpty:
 		return whileHeld
 

@@ -123,8 +123,8 @@ func (c *Creator) CheckAgents(config cluster.BucketConfig) error {
 // learnKind fills in a bucket's kind and storage back end from the values that its engines report.
 // The store lacks both if an older release took the bucket over from standalone nodes.
 //
-// All servers must agree. While no kind is stored, a restarted server gets a persistent bucket, and
-// would lose its files if a different kind were stored later.
+// It does nothing unless all servers report the same values. A server that has restarted may run a
+// persistent bucket instead, and would lose its files if another kind were stored.
 func learnKind(running map[string]Running, servers int, stored cluster.BucketConfig) cluster.BucketConfig {
 	groups := byStorage(running)
 	if stored.Kind != "" || len(groups) != 1 || len(groups[0].nodes) < servers || groups[0].storage.isDefault() {

@@ -181,8 +181,8 @@ func (n *NeededNodes) Full(name string) bool {
 // FullTimeout returns how long a rebalance waits for a node that is out of memory or disk space,
 // and makes no progress.
 func (n *NeededNodes) FullTimeout(name string, full *FullNode) time.Duration {
-	// Allow more time if the node has data to write and a working disk. An engine only reports
-	// progress after writing a whole batch, which may be half of its quota.
+	// Wait longer if the node has data to write and a working disk. An engine only reports progress
+	// after writing a whole batch, which may be half of the bucket's memory quota.
 	if node, limits := n.health.Node(name), n.limits.Move; full.unpersisted && !node.DiskFails {
 		// Expire before the move's own timeouts, whose errors wouldn't say that the node is full.
 		return max(n.DownTimeout, min(limits.Backfill, limits.Persistence)/2)

@@ -89,8 +89,8 @@ type Nodes struct {
 	Reported  Reported
 
 	// send sends a command to an engine, unless the command would change a bucket while the store
-	// may be outdated. Other packages must use [Guard.SendFor], which adds the checks of a
-	// [Purpose].
+	// may be outdated. Other packages must use [Guard.SendFor], which also checks that the node is
+	// fit for the command.
 	send enginecmd.Send
 }
 

@@ -33,11 +33,10 @@ func (c *Creator) changeParameter(ctx context.Context, at bucketOn, stats settin
 }
 
 // restartPurger stops the tombstone purger, waits until its task is gone, and then starts a new one
-// by setting the purge interval.
-//
-// The old purger may still exist if the bucket was created with purging turned off. It must be gone
-// first, because an engine ends up with no purger at all if the interval is set during a purge.
+// by setting the purge interval. The wait is needed because an engine ends up with no purger at all
+// if the interval is set during a purge.
 func (c *Creator) restartPurger(ctx context.Context, at bucketOn, interval string) error {
+	// Creating a bucket with the age -1 may not stop the purger, so set that age again.
 	if err := c.setParameter(ctx, at, settings.PurgeAgeKey, neverPurge); err != nil {
 		return err
 	}

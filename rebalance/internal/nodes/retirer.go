@@ -143,11 +143,11 @@ func unfinished[T comparable](list, tried []T, errs []error) []T {
 	})
 }
 
-// dismiss tells an agent to stop replicating, because its node no longer uses it. It returns nil
-// once nothing more has to be sent to the agent.
+// dismiss tells a node's former agent to stop replicating. It returns nil once nothing more has to
+// be sent to the agent.
 //
-// If the node has also left an engine behind at an old address, dismiss first has the agent set
-// that engine's active copies to dead.
+// If the node has changed its address, its old engine may still be running. In that case dismiss
+// first has the agent set that engine's active copies to dead.
 func (r *Retirer) dismiss(ctx context.Context, former catalog.FormerAgent) error {
 	if runs, err := r.listens(ctx, former.Agent); !runs {
 		return err

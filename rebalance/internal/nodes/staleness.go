@@ -65,11 +65,11 @@ type Staleness struct {
 
 // bucketStaleness summarises the nodes' answers about one bucket.
 type bucketStaleness struct {
-	// answered is the set of nodes that have replied to the query for their map, and have nothing
-	// newer than the store. A node may reply that it has no map.
+	// answered is the set of nodes that have reported no newer map than the store's. That alone
+	// proves nothing, because a node may have no map at all.
 	//
-	// compared is true once the store is known to be up to date, from a node's map or from the
-	// nodes' vbucket copies.
+	// compared is true once an actual map, or the nodes' vbucket copies, have shown that the store
+	// is up to date.
 	answered map[string]bool
 	compared bool
 	hold     error
@@ -106,9 +106,10 @@ func (s *Staleness) fact(bucket, node string, getsMap bool) fact {
 	return fact{err: staleness.problem(), asked: staleness != nil && (!getsMap || staleness.answered[node])}
 }
 
-// ask is like [Staleness.Check], but also requires evidence that the store is up to date. The maps
-// on the nodes normally provide that evidence. If no node has a map, ask returns [ErrNotCompared]
-// until [Staleness.Compare] has succeeded.
+// ask is like [Staleness.Check], but also requires evidence that the store is up to date. Normally
+// a node provides it, by having a map that is no newer than the store's. If no node has a map, ask
+// returns [ErrNotCompared] until [Staleness.Compare] has checked the stored map against the vbucket
+// copies.
 func (s *Staleness) ask(ctx context.Context, bucket string) error {
 	if _, err := s.buckets.Look(ctx, bucket); err != nil {
 		return err

@@ -76,11 +76,10 @@ func (s *bucketStaleness) judge(stored storedMap, asked []string, answers map[st
 }
 
 // isStillOlder reports whether an earlier [cluster.StoreOlderError] still applies. Once a node has
-// shown a newer map, the store stays outdated until it is rebuilt from the nodes, which raises its
-// generation number.
+// shown a newer map, the store counts as outdated until it is rebuilt from the nodes.
 //
-// Comparing the versions again wouldn't do: the node forgets its map in a restart, and unrelated
-// writes raise the store's revision.
+// Comparing the maps' revisions again wouldn't do: the node forgets its map in a restart, and
+// unrelated writes raise the stored revision.
 func (m storedMap) isStillOlder(verdict *cluster.StoreOlderError) bool {
 	hadNewerMap := verdict.Published != store.Version{}
 	wasAdopted := !m.restored && m.generation > verdict.Stored.Generation

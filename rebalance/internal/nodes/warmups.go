@@ -23,8 +23,8 @@ import (
 // that it is supposed to serve. A node that returns to the cluster loads its buckets before it is
 // supposed to serve any.
 type Warmups struct {
-	// Total makes Limits.Ready the timeout for a whole warm-up, and is true if the user has set
-	// that limit. By default, a warm-up only times out after that long without progress.
+	// Total says that the timeout [cluster.Limits].Ready covers a whole warm-up, rather than the
+	// time without progress. It is true if the user has set that timeout.
 	Total bool
 
 	send   enginecmd.Send

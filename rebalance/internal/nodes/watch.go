@@ -88,8 +88,8 @@ type nodeWatch struct {
 	bucketOn
 	log    *slog.Logger
 	cancel context.CancelFunc
-	// admitted is cleared before each poll of the node, and set when the janitor lets clients in.
-	// If it is set after the poll, a reply that the node refuses clients may be out of date.
+	// admitted is true if the janitor has enabled client traffic since the current poll of the node
+	// began. The poll may then wrongly show traffic as disabled.
 	admitted atomic.Bool
 	// admission signals that the janitor has admitted clients.
 	admission chan struct{}

@@ -267,8 +267,9 @@ func (w *Workers) FurthestBehind(ctx context.Context, bucket string, wanted map[
 	return least
 }
 
-// endOldStreams ends the streams into a node that may still come from an engine at another node's
-// old address. Over such a stream, a replica could acknowledge that old engine's writes.
+// endOldStreams closes a node's incoming streams from producers whose addresses have changed. Such
+// a stream may still lead to the engine at the old address, and a replica could acknowledge that
+// engine's writes.
 //
 // It runs as the last step of [workercmd.Prepare]. If it fails, so does the command, and the
 // janitor admits no clients to any vbucket that has a copy on the node.

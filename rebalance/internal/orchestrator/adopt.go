@@ -178,9 +178,9 @@ func (a *adoption) fromCopies(ctx context.Context) (doc store.BucketDoc, err err
 		info := answers[node][uint16(vb)]
 		if info.State != mcbp.VBucketActive {
 			holders := lists.Keep(members, func(node string) bool { return answers[node][uint16(vb)].HighSeqno > 0 })
-			// No copy is active. If the map is outdated (see the field disaster), the only copies
-			// with data may be outside the chain. Put one of them into the chain, because a
-			// failover only promotes members of the chain.
+			// No copy is active, so the vbucket needs a failover, which only promotes members of
+			// the chain. After a disaster, the stored chain may be outdated and have no copy with
+			// data. In that case, put such a copy into the chain.
 			if a.disaster && len(holders) > 0 && len(lists.Intersect(holders, chain)) == 0 {
 				chain[len(chain)-1] = holders[0]
 			}

@@ -101,9 +101,9 @@ func (o *orchestrator) removeNodes(ctx context.Context, order rebalancer.Order) 
 
 // finish saves a rebalance's report, and announces its end.
 //
-// A success is announced only after the save, or a crash could turn it into an interruption. If
-// interrupted rebalances are resumed, a stop waits for the save too, or a crash could undo the
-// stop.
+// A success is announced only after the save, because until then a crash would leave the rebalance
+// recorded as unfinished. The same goes for a stopped rebalance, if the next manager would
+// otherwise resume it.
 func (o *orchestrator) finish(c *actors.Context, report cluster.Report) {
 	report.RetryOf = o.run.retryOf
 	if report.Outcome == cluster.Stopped && o.run.stopped != nil {

@@ -89,9 +89,9 @@ func (c *Control) checkAddressChange(ctx context.Context, change *addressChange,
 	facts.newID = found.Engine
 	facts.taken = found.Taken
 	facts.usedAsMember = found.Listed && !change.gaveID
-	// An engine that has already served as a member is normally refused, as it probably belongs to
-	// another node. But [Control.FollowNodes] handles nodes that have swapped addresses, where the
-	// manager may have mistaken this node's engine for another member's.
+	// An engine that the manager has used before is normally rejected at a node's new address, as
+	// it probably belongs to another node. Skip that check for [Control.FollowNodes]: if nodes have
+	// swapped addresses, the manager may have used this node's engine under another name.
 	if change.isFollowed {
 		facts.usedAsMember = false
 	}

@@ -8,13 +8,13 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cluster"
 )
 
-// addressFacts are the inputs for checking an edit of a node's addresses, which must still lead to
-// the node's own engine. An engine loses its ID when it restarts, so a different ID alone proves
-// nothing.
+// addressFacts are the inputs for checking that a node's edited addresses still lead to the node's
+// own engine.
 type addressFacts struct {
 	from, to cluster.Node
 	// oldID is the last known ID of the node's engine, and newID that of the engine that was found.
-	// Either is empty if it is unknown.
+	// Either is empty if it is unknown. An engine loses its ID when it restarts, so different IDs
+	// may still belong to the same engine.
 	oldID, newID string
 	// oldAnswers is true if the node's engine can still be reached with the address or agent that
 	// the edit replaces.

@@ -19,11 +19,12 @@ import (
 // is enough that a node has the address that the store lists for it. If all addresses have changed,
 // the nodes are recognised by their failover logs, whose random UUIDs no other cluster can share.
 
-// FindData checks whether each given node has the data of the member with the same name. It skips
-// nodes that aren't members. The first result has the answers, by node. The second has an error for
-// each node that can't be checked yet.
+// FindData checks whether members' data can be found at other addresses. Each given node has a
+// member's name and the addresses to try. Names that aren't members are skipped. The first result
+// has the answers, by name. The second has an error for each node that can't be checked yet.
 //
-// A node that lacks the data remains free to join another cluster.
+// Contacting an agent makes it join the cluster, so FindData releases the agents at which it finds
+// no data.
 func (c *Control) FindData(ctx context.Context, wanted []cluster.Node) (hasData map[string]bool, silent map[string]error, err error) {
 	var changes addressChanges
 	for _, to := range wanted {

@@ -261,8 +261,9 @@ func (c *Control) stopReplications(ctx context.Context, ac addressChange, bucket
 			continue
 		}
 		peer, _ := c.Router.Remote.Peer(name)
-		// Don't try to reach a disconnected agent if it can't compete with a new agent for the same
-		// engine. The code below the loop waits for its session to expire instead.
+		// If the old agent is disconnected, skip the request where that is safe: the node keeps
+		// this agent, or gets a different engine. The code after the loop waits for the agent's
+		// session to expire instead.
 		if peer.State != remote.Connected && ac.to.Agent != "" && (ac.leavesEngine() || ac.sameAgent) {
 			err = errAgentSilent
 			break

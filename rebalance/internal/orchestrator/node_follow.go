@@ -37,8 +37,8 @@ func (c *Control) SilentNodes(ctx context.Context, wanted []cluster.Node) (map[s
 	names := changes.names()
 	_, silent := engineconn.Each(names, func(name string) (struct{}, error) {
 		trial := changes[slices.Index(names, name)].trial()
-		// Add a suffix to the temporary name from [addressChange.trial], because a concurrent edit
-		// of this node's address would use the same name.
+		// The new address is tried under a temporary node name. Add a suffix, so that a concurrent
+		// edit of this node can't register another address under the same name.
 		trial.Name += "?"
 		defer c.Members.Try(trial, name)()
 		if err := c.Engines.Ping(limited, trial.Name); err != nil {
@@ -136,8 +136,8 @@ func (ac addressChanges) possible(refused map[string]error, withData []string, i
 		case isAccepted(c):
 			possible = append(possible, c)
 		case i < 0:
-		// A node without data must not displace a member with data. Only its copies could prove
-		// that the node has really moved to that address.
+		// A node that claims another member's address must prove the claim with its vbucket copies.
+		// So refuse the change if the node has no data, but that member has.
 		case slices.Contains(withData, c.from.Name) && !slices.Contains(withData, ac[i].from.Name):
 			refused[ac[i].from.Name] = inUse(ac[i].to, c.from.Name)
 			return ac.possible(refused, withData, inUse) // that node may now be in the way itself

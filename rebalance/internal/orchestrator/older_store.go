@@ -91,15 +91,16 @@ func (a *adoption) correctMemberships(ctx context.Context, adopted store.BucketD
 	}
 	active, failedOver := a.Members.ByMembership()
 	corrected := map[string]cluster.Membership{}
-	// A failed-over member with copies in the map is in use again. Mark it as active, or the next
-	// rebalance would move its copies away.
+	// If the map from the nodes includes a member that the store lists as failed over, that member
+	// was added back later. Mark it as active, or the next rebalance would move its copies away.
 	for _, name := range settings.NamesOf(failedOver) {
 		if slices.Contains(adopted.Map.Nodes(), name) && !a.mayHaveStrayActives(ctx, docs, name) {
 			corrected[name] = cluster.Active
 		}
 	}
-	// An active member that no bucket uses may have been failed over, and still have active copies.
-	// Mark such a member as failed over, so that the janitor sets those copies to dead.
+	// The outdated store may have missed the failover of a member that no bucket uses now. If that
+	// member may still have active copies, mark it as failed over, so that the janitor sets them to
+	// dead.
 	for _, name := range settings.NamesOf(active) {
 		isNeeded := slices.ContainsFunc(docs, func(doc store.BucketDoc) bool { return catalog.Needs(doc, name) })
 		if !isNeeded && a.mayHaveStrayActives(ctx, docs, name) {

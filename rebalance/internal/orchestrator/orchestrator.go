@@ -70,8 +70,9 @@ type (
 	// the pending retry.
 	pendingRetryCall struct{}
 	cancelRetryCall  struct{}
-	// idleCall is a request that fails if an operation is running. If orYielding is set, an
-	// automatic rebuild or failback doesn't count, because an [urgentCall] can stop it.
+	// idleCall asks whether the orchestrator is idle, and fails if an operation is running. If
+	// orYielding is set, an automatic rebuild or failback doesn't count, because those can be
+	// interrupted.
 	idleCall    struct{ orYielding bool }
 	stopOverdue struct{ run string }
 	// commandRecorded reports the result of saving a stop, pause or resume command in the store.

@@ -215,8 +215,8 @@ func (m *orchestratorMachine) wantJanitor(caller int, reason string, buckets ...
 	if m.state != cluster.Idle {
 		if caller == 0 {
 			// The janitor can't run during a rebalance or similar operation, so automatic requests
-			// for a run are normally dropped. Requests with these three reasons are queued instead,
-			// because the nodes might otherwise never be repaired.
+			// are normally dropped. But a node's return or the end of maintenance is reported only
+			// once, so queue those requests.
 			if reason == janitor.ReasonReturned || reason == reasonMaintenance || reason == janitor.ReasonOutdated {
 				m.runOnceMore(reason, nil)
 			}

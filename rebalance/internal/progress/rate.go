@@ -73,9 +73,9 @@ func (rs rateSamples) estimate(now progressSample) (rate cluster.Rate, remaining
 	if work <= 0 || work < min(1, planned/100) {
 		return rate, 0, false // too little data for an estimate
 	}
-	// Compute the average time per move without the time since the last progress, because that time
-	// went into unfinished work. Subtract it from the estimate instead. If the rebalance stalls,
-	// let the estimate grow with the stall.
+	// The time since the last progress went into unfinished moves, so leave it out of the average
+	// per move, and count it as work already done. The second term takes over in a long stall, and
+	// makes the estimate grow.
 	left, idle := planned-now.work, now.at.Sub(now.worked).Seconds()
 	seconds := max(left*(span-idle)/work-idle, min(left, 1)*idle)
 	if items := now.items.amount(); items.Known == cluster.Counted && rate.Items > 0 {

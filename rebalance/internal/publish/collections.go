@@ -50,9 +50,9 @@ func (p *Publisher) LockCollections(ctx context.Context, bucket string) (Collect
 // Change applies an edit to the bucket's collections, in the store and on the servers. See
 // [collections.Change] for the results.
 //
-// Change refuses all edits as long as the store may be outdated. An invalid edit still gets its
-// usual error, because many applications create their collections at every start, and expect to be
-// told that they already exist.
+// Change refuses all edits as long as the store may be outdated. But an edit's own error, such as
+// "collection exists", takes precedence, because many applications try to create their collections
+// at every start.
 func (l CollectionsLock) Change(ctx context.Context, edit collections.Edit, guard collections.Guard) (uid uint64, err error) {
 	m := l.publisher.forClient(l.bucket)
 	hold := m.checkNotHeld(ctx)
@@ -102,8 +102,9 @@ func (p *Publisher) SettleSoon(ctx context.Context, bucket string) error {
 	return collections.Settle(ctx, p.forClient(bucket))
 }
 
-// NewConflict returns the last recorded conflict between the collections on a bucket's servers, or
-// nil. Each call of [Publisher.SettleSoon] clears that record first. NewConflict doesn't block.
+// NewConflict returns the conflict between the collections on a bucket's servers, if one has been
+// recorded since [Publisher.SettleSoon] was last called. Otherwise it returns nil. It doesn't
+// block.
 func (p *Publisher) NewConflict(bucket string) *collections.Conflict {
 	found, _ := p.conflicts.Load(bucket)
 	conflict, _ := found.(*collections.Conflict)
@@ -130,9 +131,9 @@ func (m readOnly) Load(ctx context.Context) (r collections.Record, servers []str
 	return r, servers, err
 }
 
-// forClient returns the [manifests] to use for a client's request. They skip servers that are known
-// to be dead, because the caller may hold the lock on the bucket's collections, and waiting would
-// delay other requests.
+// forClient returns a [manifests] value for serving a client's request. Its methods skip servers
+// that are known to be dead, because the caller may hold the lock on the bucket's collections, and
+// waiting would delay other requests.
 func (p *Publisher) forClient(bucket string) *manifests {
 	servers := func(doc store.BucketDoc) []string { return doc.Servers }
 	return &manifests{Publisher: p, bucket: bucket, choose: servers, readTimeout: min(p.Limit, clientReadTimeout), skipsGone: true}
@@ -308,9 +309,9 @@ func (m *manifests) write(ctx context.Context, w collections.Write) error {
 	return err
 }
 
-// checkMayClear returns an error if a node is joining the bucket, but already has an active vbucket
-// copy. Replacing that node's collections manifest with an unrelated one would make the copy drop
-// its collections.
+// checkMayClear returns an error if it is unsafe to wipe the leftover collections of a node that is
+// joining the bucket. That is so if the node has an active copy, which would drop those
+// collections' documents.
 func (m *manifests) checkMayClear(ctx context.Context, node string) error {
 	if slices.Contains(m.doc.Servers, node) {
 		return nil

@@ -120,9 +120,8 @@ type nodeListJSON struct {
 	// Comparing Revision wouldn't work, because Revision also grows when the list changes without a
 	// write to the store.
 	Stored int64 `json:"storeRev,omitempty"`
-	// Partial means that no node currently serves all buckets. A client that is refused a bucket
-	// normally lacks access to it, but in this case the bucket may just be unavailable on that
-	// node.
+	// Partial means that no node currently serves all buckets. So if a listed node won't open a
+	// bucket, a client shouldn't conclude that it lacks access to the bucket.
 	Partial bool `json:"partial,omitempty"`
 	// Standalone lists the buckets that the node began to serve by itself, without a manager, when
 	// it started.
@@ -394,9 +393,9 @@ type config struct {
 
 	// byBucket has the servers of each bucket, as of the time when this list of nodes was built.
 	byBucket map[string][]string
-	// unlisted are the servers that the list omits, because they might refuse a client's bucket, as
-	// a restarted node does. They are still sent the list, but no caller waits for that, since they
-	// may be down.
+	// unlisted are the servers that are left out of the [NodeList], because clients might be unable
+	// to open a bucket there, as on a restarted node. They are still sent the list, but no caller
+	// waits for that, since they may be down.
 	unlisted []string
 	// stored and partial are as in [nodeListJSON].
 	stored  int64

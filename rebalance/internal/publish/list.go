@@ -133,9 +133,8 @@ func (l *List) replace(ctx context.Context, generation int64, ready config) erro
 		switch {
 		case !reflect.DeepEqual(l.NodesExt, list.NodesExt) || l.Partial != list.Partial:
 			list.Revision++
-		// The nodes are unchanged, so there is nothing to send. But if l.Engine is empty, the
-		// caller may have just cleared l.Identity, and the list must be sent to clear it on the
-		// engine too.
+		// The nodes are unchanged, so skip the write, unless the list has no [Identity]. The caller
+		// may have just removed the identity, and that removal must reach the engine.
 		case l.Engine != "":
 			return nil
 		}

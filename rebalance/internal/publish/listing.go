@@ -124,9 +124,9 @@ func (l *listing) update(docs []store.BucketDoc, members []Node, tls bool) (next
 	return next, err
 }
 
-// isOpen reports whether a server lets clients select a bucket, which decides whether the server
-// belongs in the list of nodes. If that is unknown, isOpen reports whether the server is listed
-// already, so that missing information doesn't change the list.
+// isOpen reports whether a server lets clients select a bucket. For a server that hasn't reported
+// yet, it returns whether the server is already in the list of nodes, so that missing information
+// doesn't change the list.
 func (l *listing) isOpen(at target) bool {
 	if admits, known := l.admits[at]; known {
 		return admits
