@@ -19,9 +19,9 @@ import (
 type merge struct {
 	Manifest
 
-	// droppedScopes maps a scope to the servers on which another program has dropped it, if other
-	// servers still have a collection in that scope. This is a [Conflict], and the scope stays in
-	// the manifest until the collection is dropped too.
+	// droppedScopes lists the scopes that remain in the manifest only because they still contain a
+	// collection, although some servers have dropped them. It maps each scope to those servers.
+	// Every entry is a [Conflict].
 	droppedScopes map[Key][]string
 	// direct is the range of uids of the manifests that other programs have sent straight to the
 	// engines, bypassing the manager. It is saved as [Record.direct].
@@ -35,23 +35,23 @@ type reading struct {
 	Manifest
 
 	server string
-	// baseline is the uid of the stored manifest from which this manifest is assumed to be derived.
-	// It is usually the result of [Record.baseline] for the server that was read.
+	// baseline is the uid of the last manifest that this server is assumed to have received from
+	// the manager: see [Record.baseline].
 	baseline uint64
-	// isDetailed means that the manifest counts as evidence of drops and changed settings, and not
-	// just of creations. It is always set for an engine's manifest. Vbuckets don't report all
-	// settings, so a vbucket's manifest only counts in place of an engine's that is out of date.
+	// isDetailed means that the merge may infer drops and changed settings from this manifest.
+	// Vbuckets don't report all settings, so it is false for a vbucket's manifest, unless that is
+	// newer than the engine's.
 	isDetailed bool
 }
 
-// isLeftByOlderRelease reports whether the manifest has the same uid as its baseline. Any
-// difference between the two must then come from a release before 1.2, which could leave the store
-// and the engines with different contents under one uid.
+// isLeftByOlderRelease reports whether the server's manifest still has the uid that the manager
+// gave it. If its contents are unexpected, the cause is a release before 1.2, which could use one
+// uid for different manifests.
 func (r reading) isLeftByOlderRelease() bool { return r.UID == r.baseline }
 
-// showsOnlyCreations reports whether this manifest is evidence of nothing but new scopes and
-// collections. If so, [facts.merged] doesn't take a missing collection for a drop, or a different
-// setting for an edit.
+// showsOnlyCreations reports whether this manifest can only be trusted to reveal new scopes and
+// collections. It may be incomplete, so a missing collection doesn't prove a drop, and a different
+// setting doesn't prove an edit.
 func (r reading) showsOnlyCreations() bool { return r.isLeftByOlderRelease() || !r.isDetailed }
 
 // readings returns the engines' and vbuckets' manifests that may contain changes made without the
@@ -85,14 +85,13 @@ func (f facts) readings() (all []reading) {
 type directWrite struct {
 	Manifest
 
-	// baseline is the uid of the stored manifest that the direct writer started from: see
-	// [directWrite.mayFollow].
+	// baseline is the uid that the manifest had before the other program began to change it.
 	baseline uint64
 }
 
 // latestDirectWrite returns the most recent manifest that another program has sent straight to the
-// engines. If the store has already caught up with that manifest, the result is an approximation
-// built from the stored [Record].
+// engines. If no server is ahead of the store, it reconstructs that manifest from the stored
+// [Record], which may not be exact.
 func (f facts) latestDirectWrite(readings []reading) directWrite {
 	record := f.record
 	latest := directWrite{Manifest{record.direct.UpTo, map[Key]Settings{}}, record.direct.After}
@@ -119,23 +118,21 @@ func (f facts) latestDirectWrite(readings []reading) directWrite {
 	return latest
 }
 
-// mayFollow reports whether the manifest w could be a successor of a manifest with the given uid.
-// The program that wrote w may have written several manifests in a row, with uids between
-// w.baseline and w.UID.
+// mayFollow reports whether the manifest w could be derived from an intermediate manifest with the
+// given uid. Another program may send several manifests in a row before the manager notices.
 func (w directWrite) mayFollow(uid uint64) bool { return w.baseline < uid && uid < w.UID }
 
-// droppedFrom returns the scopes and collections of an earlier manifest that the writer of w has
-// dropped. Something that is missing from w doesn't count as dropped if the uids or IDs suggest
-// that the writer never knew of it.
+// droppedFrom returns the scopes and collections that were dropped between an earlier manifest and
+// the manifest w. It leaves out any that may be missing from w merely because w's author never saw
+// them.
 func (w directWrite) droppedFrom(earlier Manifest) []Key {
 	if !w.mayFollow(earlier.UID) {
 		return nil
 	}
 	onlyTheirs := slices.DeleteFunc(w.Keys(), earlier.has)
 	if stepsToCreate(onlyTheirs) > w.UID-earlier.UID {
-		// Creating everything that is new in w would have taken more manifests than fit between the
-		// two uids. So w wasn't derived from the earlier manifest, and what w lacks is no evidence
-		// of a drop.
+		// Each new manifest raises the uid, and the uid hasn't risen enough to account for all the
+		// new collections. So the two manifests are unrelated, and comparing them proves no drop.
 		return nil
 	}
 	isNameTaken := func(theirs Key) bool { _, missing := earlier.Find(theirs.Name); return missing == nil }
@@ -148,9 +145,8 @@ func (w directWrite) droppedFrom(earlier Manifest) []Key {
 		return nil
 	}
 	return slices.DeleteFunc(earlier.Keys(), func(k Key) bool {
-		// A new ID is higher than all IDs that its creator knows of. So if the writer of w has
-		// created something with an ID no higher than k's, it didn't know of k, and can't have
-		// dropped k.
+		// IDs are assigned in increasing order. If the newer manifest introduces an ID no higher
+		// than this entry's, its author never saw the entry, and so can't have dropped it.
 		isAsOld := func(theirs Key) bool { return theirs.IsScope() == k.IsScope() && theirs.ID <= k.ID }
 		return w.has(k) || slices.ContainsFunc(onlyTheirs, isAsOld)
 	})
@@ -208,8 +204,7 @@ func (f facts) merged() merge {
 }
 
 // addCreations adds to the merged manifest the scopes and collections that another program has
-// created on one server. It skips those that a later [directWrite] has dropped, because the server
-// may have missed that write.
+// created on one server. It skips any that have since been dropped on other servers.
 func (f facts) addCreations(merged Manifest, its reading, latest directWrite) {
 	var droppedSince []Key
 	if !its.isLeftByOlderRelease() {
@@ -291,8 +286,8 @@ func (f facts) keepWithItsScope(m merge, k Key, drops map[Key][]string) {
 }
 
 // dropEmptyScopes removes from the given manifest each scope in [merge.droppedScopes] that has no
-// collections left. Some servers have already dropped these scopes, which were only kept for the
-// sake of their collections.
+// collections left. This completes a drop that the manager had postponed to protect those
+// collections.
 func (m merge) dropEmptyScopes(next Manifest) {
 	for scope := range m.droppedScopes {
 		if !slices.ContainsFunc(next.Keys(), func(k Key) bool { return k != scope && k.scope() == scope }) {

@@ -34,10 +34,10 @@ type Record struct {
 	//
 	// Invariant: each change has a uid above [Record.agreed], and no higher than the manifest's.
 	changed map[Key]change
-	// direct is the range of uids of the manifests that were sent straight to the engines,
-	// bypassing the manager. The store has adopted the last of them. The range identifies a server
-	// that still has an earlier one, whose dropped collections must not be brought back. It is
-	// cleared once all servers have caught up.
+	// direct is the range of uids of the manifests that another program has sent straight to the
+	// engines. A server whose uid is below the end of the range may still have collections that the
+	// program has since dropped, and these must not be restored. The range is cleared once all
+	// servers have caught up.
 	direct uidRange
 
 	// Conflict is the first of the conflicts that an operator has to resolve, or nil. While
@@ -61,9 +61,8 @@ type Record struct {
 type change struct {
 	// uid is the uid that the stored manifest got when this change was made.
 	uid uint64
-	// created is the uid that the stored manifest got when the scope or collection was added. Any
-	// server that has received this uid or a later one has had the scope or collection. The value
-	// is 0 if all servers have had it.
+	// created is the uid of the first stored manifest that contained the scope or collection. It is
+	// 0 if the creation is known to have reached all servers.
 	//
 	// Invariant: created <= uid.
 	created uint64
@@ -119,9 +118,9 @@ func AfterRestore(text []byte) []byte {
 	}
 	// The next write will show which servers still refuse the manifest.
 	r.Refusals = nil
-	// The other fields can stay. An outdated r.seen is still a valid lower bound. A conflict is
-	// kept even though it may have been resolved since, because the servers don't always show it.
-	// At worst, the operator has to repeat a drop.
+	// Keep r.seen, which is still a valid lower bound. Keep r.Conflict too, because it can't always
+	// be rediscovered from the servers. At worst, the operator has to resolve the same conflict
+	// twice.
 	return r.stored()
 }
 
@@ -139,12 +138,12 @@ func (r Record) baseline(node string) uint64 {
 // sent, or collections that only the server knows of would be dropped.
 func (r Record) IsOn(server string) bool { return r.Conflict == nil && r.baseline(server) == r.UID }
 
-// NeedsCopy reports whether the manifest of one of a server's active vbuckets has to be read in
-// full, because it may differ from the engine's manifest. The caller passes the uid of that
+// NeedsCopy reports whether the caller must fetch the manifest of one of a server's active
+// vbuckets, because it may differ from the server's bucket-wide manifest. The uid is that of the
 // vbucket's manifest, or 0 if the server has no active vbucket.
 func (r Record) NeedsCopy(server Node, uid uint64) bool {
-	// While any server is behind the store, equal uids don't prove equal contents: this vbucket may
-	// once have replicated a different manifest from that server.
+	// Until all servers have the stored manifest, two of them may use one uid for different
+	// manifests. The vbucket may have replicated another server's, so its uid proves nothing.
 	return uid > 0 && (uid > r.seen[server.Name] || uid > server.Manifest.UID || r.agreed < r.UID)
 }
 
@@ -195,8 +194,9 @@ type (
 		Key
 
 		UID uint64 `json:"uid"`
-		// Created and Direct store [change.created] and [change.isDirect]. A missing Created stands
-		// for the value of UID. Records written by release 1.2 have neither field.
+		// Created is the uid of the manifest that added the scope or collection, and defaults to
+		// UID. Direct means that the change bypassed the manager. Records written by release 1.2
+		// have neither field.
 		Created *uint64 `json:"created,omitempty"`
 		Direct  bool    `json:"direct,omitempty"`
 	}

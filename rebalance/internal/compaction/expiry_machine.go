@@ -29,9 +29,8 @@ const (
 // expired documents. It compacts the file of one active vbucket as a trial. If that removes enough
 // data, it compacts the files of the other active vbuckets too.
 type expiryMachine struct {
-	// vb is the vbucket of the latest trial compaction, and data is the size of its live data
-	// before that compaction. The size is 0 before the first trial, and once a trial has led to
-	// compacting the other vbuckets.
+	// vb is the vbucket that was last compacted as a sample, and data is the size of its live data
+	// beforehand. The size is 0 if there is no sample to evaluate.
 	vb   uint16
 	data uint64
 	// due is the time for the next sample.

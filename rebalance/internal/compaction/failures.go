@@ -57,8 +57,8 @@ func (f *failures) record(file compactFile, err error) {
 	f.byFile[file] = Failure{file.Node, file.VB, err, f.byFile[file].times + 1}
 }
 
-// retain forgets the failed compactions of files that, according to the given listing, no longer
-// need compacting. The threshold applies to buckets that don't set their own.
+// retain keeps only the failures of files that still need compacting, according to the given
+// listing. The second argument is the default fragmentation threshold.
 func (f *failures) retain(listed []found, threshold int) {
 	f.mu.Lock()
 	defer f.mu.Unlock()

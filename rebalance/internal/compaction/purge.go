@@ -21,9 +21,9 @@ var purgeNothing = time.Unix(1, 0)
 // tombstone, its copy has to start again from zero. A copy that is being built is most at risk,
 // because its stream may resume among the oldest changes. So nothing is purged during a rebalance.
 //
-// Streams also have to resume after a rebalance or a failover, so purging is then held back for one
-// tombstone lifetime. With a lifetime of three days, for example, the compactions of the next three
-// days only purge tombstones that were already three days old when the map changed.
+// Streams also have to resume after a rebalance or a failover. So for one tombstone lifetime after
+// a change of the map, compactions only purge the tombstones that had already expired before the
+// change.
 
 // purges records, by bucket name, when each bucket's map last changed. Tombstones are kept for
 // longer after such a change: see [purges.before]. A newly started manager doesn't know the time of

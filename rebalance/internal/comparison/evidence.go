@@ -111,7 +111,8 @@ func (c documentCheck) lacking(ctx context.Context, e *examination, r verify.Rep
 	if !hasOneReadable {
 		return verify.Result{}
 	}
-	// The damage may affect the keys too. So ignore errors, and keys that only the intact copy has.
+	// The unreadable copy may be unable to list all its keys. So a failed comparison is no
+	// evidence, and neither is a key that is missing from that copy.
 	keys, err := c.compareKeys(ctx, r)
 	if err != nil {
 		return verify.Result{}
@@ -186,9 +187,8 @@ func (c documentCheck) record(ctx context.Context, e *examination) error {
 // ReadCopy checks that a node's copy of a vbucket is fit to be kept in place of the other copies.
 // It reads the copy in full, and records in c.Findings whether it is readable.
 //
-// An unreadable copy passes only if no other copy is better. If another copy is good, or may be
-// good, ReadCopy fails with [cluster.ErrCopiesInDoubt]. Any other error means that the answer is
-// unknown.
+// ReadCopy fails with [cluster.ErrCopiesInDoubt] if the copy is unreadable and another copy that
+// could be kept instead is, or may be, readable. Any other error means that the answer is unknown.
 func (c *Comparer) ReadCopy(ctx context.Context, bucket, node string, vb uint16) error {
 	isReadable, err := documentCheck{Comparer: c, bucket: bucket, stuck: new(sync.Map)}.isReadable(ctx, node, vb)
 	if err != nil {

@@ -133,10 +133,9 @@ func (s *readings) open(ctx context.Context, node string, onlyKeys bool) (docs v
 	return docs, done, nil
 }
 
-// noteStuck reports whether an error from reading a copy is a timeout caused by the node's disk. It
-// normally remembers such an error, so that the node's other copies aren't read. But if the disk is
-// still making progress and the caller can retry, it sets [documentCheck.metSlowDisk] to ask for a
-// retry instead.
+// noteStuck reports whether an error from reading a copy is a timeout caused by the node's disk. If
+// the disk is merely slow and a retry is possible, noteStuck requests one. Otherwise it marks the
+// node as stuck, so that its other copies are skipped.
 func (c documentCheck) noteStuck(node string, err error) (isStuck bool) {
 	if c.metSlowDisk != nil && errors.Is(err, vbstream.ErrNotPersisted) && c.Health.IsPersisting(node) {
 		c.metSlowDisk.Store(true)

@@ -41,8 +41,8 @@ var lasting = []cluster.WarningKind{
 // Obstacles lists the problems in the cluster's status that keep a node from getting permission to
 // shut down.
 //
-// It ignores other nodes that are stopping, which package healing checks instead. The same goes for
-// missing replicas, because the status doesn't show whether this node is their cause.
+// It doesn't check for other stopping nodes or for missing replicas. Package healing checks both,
+// since it can tell which replicas are only missing because of this node's shutdown.
 func Obstacles(s cluster.Status, c Caller) []cluster.Unmet {
 	s.Stopping, s.Buckets, s.ClientProblems = nil, slices.Clone(s.Buckets), c.excuseClientProblems(s)
 	if c.HasBegun {
@@ -65,9 +65,9 @@ func (c Caller) excuse(s cluster.Status, b cluster.BucketStatus) cluster.BucketS
 		b.Comparison.Unreadable = slices.DeleteFunc(slices.Clone(b.Comparison.Unreadable),
 			func(u cluster.UnreadableCopy) bool { return u.Node == c.Node })
 	}
-	// Once the node has begun to hand its vbuckets over, moving and out-of-sync vbuckets don't
-	// block its shutdown, because the handover itself may cause them. This is safe, because the
-	// handover doesn't end until the copies on all other nodes have caught up.
+	// A handover itself moves vbuckets and leaves replicas briefly out of sync, so ignore the state
+	// of the map once it has begun. This is safe, because the handover doesn't end until the copies
+	// on all other nodes have caught up.
 	if c.HasBegun {
 		b.Map = cluster.MapSummary{}
 	}
@@ -86,8 +86,7 @@ func (c Caller) excuse(s cluster.Status, b cluster.BucketStatus) cluster.BucketS
 // excuseClientProblems filters the problems that keep new clients from connecting, and returns the
 // ones that should still block the shutdown of c.Node.
 func (c Caller) excuseClientProblems(s cluster.Status) []cluster.HealthProblem {
-	// Rebooting a failed-over node can't make things worse for clients, and the status no longer
-	// shows which problems that node has.
+	// Rebooting a failed-over node can't make things worse for clients.
 	if slices.ContainsFunc(s.Members, func(m cluster.Member) bool { return m.Name == c.Node && m.Membership == cluster.FailedOver }) {
 		return nil
 	}

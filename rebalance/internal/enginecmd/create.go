@@ -23,8 +23,9 @@ import (
 type Create struct {
 	Bucket string `json:"bucket"`
 	Config string `json:"config"`
-	// HasManifest means that Config includes the bucket's collections manifest. This flag is only
-	// for the manager, which holds the command back while the stored manifest may be outdated.
+	// HasManifest means that Config includes the bucket's collections manifest. The manager doesn't
+	// send such a Create while its manifest may be outdated, because the engine would drop any
+	// collection that the manifest lacks.
 	HasManifest bool `json:"-"`
 }
 
@@ -230,11 +231,11 @@ func (c Unload) Do(ctx context.Context, at Engine) (none None, err error) {
 		return none, err
 	}
 	defer at.Reset() // the connection is left without a bucket
-	// Use the connection on which c.Load was just checked, because it breaks if the engine
-	// restarts. A new connection could reach a restarted engine, whose bucket must stay loaded.
+	// Unload the bucket over the connection that has just confirmed its ID. A new connection could
+	// reach a restarted engine, whose bucket must stay loaded.
 	//
-	// The engine treats this forced deletion as a crash, so it adds new failover log entries when
-	// it next loads the bucket. They replace the entries that it couldn't write to the full disk.
+	// The engine treats a forced unload as a crash, so the next load adds the failover log entries
+	// that couldn't be written while the disk was full.
 	return none, pinned.DeleteBucket(ctx, c.Bucket)
 }
 

@@ -91,9 +91,9 @@ func (e *Engines) DialLiveness(node, bucket string) (LivenessConn, error) {
 	return &livenessConn{KV: conn, engines: e, node: node}, err
 }
 
-// livenessConn implements [LivenessConn]. When it breaks, the pooled connections to the same engine
-// are replaced too. Those connections cache facts about the engine for as long as they stay open,
-// and a machine can disappear without closing its sockets.
+// livenessConn implements [LivenessConn]. When it breaks, it has the pooled connections to the same
+// engine replaced too. Otherwise they could keep returning cached facts about an engine whose
+// machine has vanished without closing its sockets.
 type livenessConn struct {
 	engineconn.KV
 	engines *Engines

@@ -107,8 +107,8 @@ type Admit struct {
 	// Load, if not empty, is the ID that the bucket got when the engine last loaded it. Admit fails
 	// if the ID has changed, because the engine has then restarted, and may have lost writes.
 	Load string `json:"load,omitempty"`
-	// UUIDs has the expected vbucket UUIDs for some of the vbuckets in [Admit.Own]. The command
-	// fails if one differs, because the engine must have crashed. This is a fallback for agents and
+	// UUIDs has the expected UUIDs of some active vbuckets. Admit fails if one differs, because the
+	// engine has then crashed, and may have lost writes. This check is a fallback for agents and
 	// engines that don't support [Admit.Load].
 	UUIDs map[uint16]uint64 `json:"uuids,omitempty"`
 }
@@ -142,10 +142,10 @@ func (c Admit) Do(ctx context.Context, at Engine) (none None, err error) {
 // bucket. The node's engine must have the bucket loaded. Traffic is disabled afterwards.
 type Erase struct {
 	Bucket string `json:"bucket"`
-	// Delete asks for the bucket to be removed from this engine after its vbuckets are erased.
+	// If Delete is true, the engine also unloads the bucket once its vbuckets are erased.
 	//
-	// Deleted distinguishes a deletion of the bucket from a flush. A flush creates the vbuckets
-	// again, empty and in their old states.
+	// Deleted is true if the bucket has been deleted from the cluster, and false for a flush. A
+	// flush recreates the vbuckets, empty and in their old states.
 	//
 	// Actives lists the vbuckets that may stay active after a flush. Other actives become dead.
 	Delete  bool     `json:"delete,omitempty"`

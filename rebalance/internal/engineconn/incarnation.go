@@ -14,9 +14,9 @@ import (
 // every incarnation an ID, which the engine keeps as the bucket's "uuid" setting. All connections
 // to a bucket close when it is unloaded, so the ID only has to be read once per connection.
 
-// incarnationPrefix begins every bucket uuid that [NewIncarnationID] generates. A uuid without the
-// prefix was set by another manager, and may stay the same across restarts, so it can't be used to
-// detect them.
+// incarnationPrefix marks the bucket uuids that come from [NewIncarnationID], which are new each
+// time that the bucket is loaded. A uuid without the prefix may survive a restart, so it can't be
+// used to detect one.
 const incarnationPrefix = "load-"
 
 // NewIncarnationID returns the parameter for CREATE_BUCKET that gives the incarnation a fresh ID.

@@ -13,16 +13,15 @@ import (
 // loaded it. The copy's high seqno may already be higher, for example because creating a collection
 // takes a seqno.
 //
-// Normally the answer is the start of the copy's first checkpoint. But a few new collections are
-// enough to push that checkpoint out of memory, so there are two fallbacks:
+// The answer comes from the first of these sources that is available:
 //
-//   - Before we send a manifest, we read the seqnos and save them.
-//   - Otherwise we use the newest entry of the failover log. The warm-up adds an entry at the last
-//     seqno on disk after a crash, and before it creates any missing collections.
+//   - The start of the copy's first checkpoint. A few new collections can push it out of memory.
+//   - A seqno that we saved before sending a collections manifest.
+//   - The newest entry of the failover log. This is exact if the warm-up added the entry, as it
+//     does after a crash. Otherwise it may be too low.
 //
-// In other cases that entry may be older, so the answer is too low. That is safe: the copy seems to
-// share less history with its replicas than it does, so it is never mistaken for a copy that has
-// all their changes.
+// An answer that is too low is safe, because it can't make the copy seem to have changes that it
+// has lost.
 
 // LoadedSeqnos returns, for each active copy, the last seqno that was in its file when the engine
 // loaded it. If the exact seqno can no longer be determined, it returns a lower one. The result is
@@ -95,9 +94,9 @@ func correctDisplaced(ctx context.Context, bucket KV, copies map[uint16]kv.VBuck
 	})
 }
 
-// correctInsideSnapshots corrects the result of [firstCheckpoints] for a replica that was promoted
-// in the middle of a DCP snapshot, and has taken no write since. For such a copy, that result is
-// the start of the snapshot, which is lower than the last seqno on disk.
+// correctInsideSnapshots handles replicas that were promoted in the middle of a DCP snapshot, and
+// have taken no write since. For these, [firstCheckpoints] returns the start of the snapshot
+// instead of the last seqno on disk, so this function substitutes the persisted seqno.
 func correctInsideSnapshots(ctx context.Context, bucket KV, copies map[uint16]kv.VBucketInfo, loaded map[uint16]uint64) error {
 	suspects := map[string]uint16{}
 	for vb, seqno := range loaded {
@@ -110,8 +109,8 @@ func correctInsideSnapshots(ctx context.Context, bucket KV, copies map[uint16]kv
 	}
 	return bucket.Stats(ctx, "vbucket-seqno", func(key, value string) {
 		if vb, ok := suspects[key]; ok && value == strconv.FormatUint(loaded[vb], 10) {
-			// The persisted seqno can't have risen since the file was loaded, because any write to
-			// disk would have ended the snapshot.
+			// The file still ends in the DCP snapshot in which it was loaded. A new write would
+			// have begun another snapshot, so the persisted seqno hasn't changed since then.
 			loaded[vb] = copies[vb].PersistedSeqno
 		}
 	})

@@ -99,11 +99,12 @@ func (e *Eraser) Begin(ctx context.Context, erasure store.Erasure) error {
 	return e.changeDropped(ctx, func(dropped []store.Erasure) []store.Erasure { return withoutBucket(dropped, erasure.Bucket) })
 }
 
-// Flushed records which nodes may still be serving clients although they have missed a flush. It
-// must be called before the flush is reported as done, with all the nodes that may be serving.
+// Flushed must be called before a flush is reported as done, with all the nodes that may be serving
+// clients.
 //
-// When such a node is finally flushed, its newer writes are deleted too, and are reported as a
-// possible loss.
+// If the flush couldn't reach one of those nodes, that node is flushed later, which also deletes
+// any writes that it has accepted meanwhile. Flushed records such nodes, so that this can be
+// reported as a possible loss.
 func (e *Eraser) Flushed(ctx context.Context, bucket string, mayServe []string) error {
 	missed := func(x store.Erasure) bool { return x.Bucket == bucket && !x.Deleted }
 	if !slices.ContainsFunc(e.Left(), missed) {
@@ -132,7 +133,8 @@ func withErasure(left []store.Erasure, added store.Erasure) []store.Erasure {
 			return includes
 		})
 	}
-	// Leave out the nodes that already have to erase a bucket of this name.
+	// If a node is already due to erase a bucket of this name, that pending entry covers the new
+	// request too. Remove the node from the new entry.
 	for i, other := range left {
 		if other.Bucket == added.Bucket {
 			left[i].Serving = nil // their writes up to now are meant to be erased
@@ -313,8 +315,8 @@ func (e *Eraser) erase(ctx context.Context, erasure store.Erasure, node string) 
 	if err := e.EndReplications(ctx, erasure.Bucket, node); err != nil {
 		return result, err
 	}
-	// If we only loaded the bucket above to get at its files, have the command remove it from the
-	// engine again, even for a flush. The bucket will be created again when it is needed.
+	// If the engine didn't have the bucket open until we opened it above, set Delete so that it
+	// closes the bucket afterwards, even for a flush.
 	order := enginecmd.Erase{Bucket: erasure.Bucket, Delete: erasure.Deleted || !opened.Found, Deleted: erasure.Deleted}
 	if !erasure.Deleted {
 		doc, err := e.Buckets.Get(ctx, erasure.Bucket)

@@ -107,8 +107,8 @@ func (f *facts) verdict() error {
 // and a remaining server doesn't. That can only happen during a [collections.Conflict], for example
 // when two servers use the same ID for different collections.
 //
-// Not even an unsafe failover may override this refusal. A node could end up with both of those
-// collections, in different vbuckets, while its manifest showed only one.
+// The refusal applies to unsafe failovers too. Otherwise a node could end up serving vbuckets that
+// disagree on which collection an ID stands for.
 func (f *facts) checkCollections() error {
 	for _, doc := range f.docs {
 		record, _ := collections.ParseRecord(doc.Collections) // the announcer replaces an unreadable one

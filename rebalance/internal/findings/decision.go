@@ -57,8 +57,8 @@ type Finding struct {
 	// Due is the Unix time at which a possible data loss must be reported, because the active may
 	// begin to delete documents whose expiry times are wrong. It is 0 if there is no such risk.
 	//
-	// [Records.Update] copies it from the active's [Copy].Expires, so that the time is still known
-	// to the next update if the active has changed or Copies has been cleared.
+	// It duplicates the active's [Copy].Expires, so that the time isn't forgotten when the active
+	// changes or Copies is cleared.
 	Due int64 `json:"due,omitempty"`
 	// Reported is the latest expiry time (see Due) for which a possible loss of documents has been
 	// reported. It prevents duplicate reports, and never decreases.
@@ -190,12 +190,12 @@ func (f Finding) MayBuild(node string, chain vbmap.Chain) bool {
 }
 
 // Allows reports whether an operation that can be postponed, such as a rebalance, may change a
-// vbucket's chain. If copies differ or are unreadable, three conditions must hold:
+// vbucket's chain. If copies differ or are unreadable, the change must not:
 //
-//   - A new active comes from the old chain, and satisfies [Finding.IsGood].
-//   - The copies that [Finding.Protects] selects stay in the chain, unless the resulting active
-//     satisfies IsGood.
-//   - [Finding.MayBuild] allows a new copy on each node that joins the chain.
+//   - Make a new or suspect copy active: see [Finding.IsGood].
+//   - Drop a copy that may be the correct one, unless the active in the new chain is good: see
+//     [Finding.Protects].
+//   - Add a copy that [Finding.MayBuild] forbids.
 func (f Finding) Allows(old, new vbmap.Chain) bool {
 	if !f.IsOpen() || old.Active() == vbmap.Undefined {
 		return true

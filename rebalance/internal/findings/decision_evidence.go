@@ -61,8 +61,8 @@ func (f Finding) unusedVariant() int {
 }
 
 // presumedVariant guesses the [Copy].Variant of a copy that hasn't been compared yet. If all known
-// copies are equal, nothing suggests that this one differs, so it gets their number. Otherwise it
-// could match any of them, so it gets an unused number.
+// copies share one variant, it returns that variant. Otherwise there is no basis for a guess, so it
+// returns a new one.
 func (f Finding) presumedVariant() int {
 	if f.IsOpen() && !f.hasVariants() {
 		return f.Copies[f.nodes()[0]].Variant
@@ -95,9 +95,9 @@ func (f Finding) With(chain vbmap.Chain, e Evidence) Finding {
 	equal := append(lists.Exclude(compared, differing...), chain.Active())
 	shared := f.Copies[chain.Active()]
 	shared.Expires = f.expiry(chain, chain.Active(), e)
-	// If the active now equals a replica that was correct earlier, either the active has been
-	// repaired, or it has since spoiled the replica. Assume a repair, unless a possibly correct
-	// copy survives outside the chain: trusting the active would allow that copy to be deleted.
+	// If the active now equals a replica that was correct earlier, assume that the active has been
+	// repaired. The replica could have received wrong documents instead, so don't take that risk if
+	// it would allow a possibly correct copy outside the chain to be deleted.
 	if !hasRival && slices.ContainsFunc(equal, func(node string) bool { return f.Copies[node].Variant == f.Right }) {
 		shared.Variant = f.Right
 	}
@@ -143,11 +143,11 @@ func (f Finding) WithOldCopies(chain vbmap.Chain, nodes []string) Finding {
 	return f
 }
 
-// WithNewCopies returns a [Finding] that also lists the replicas that have been built from the
-// chain's active. The callback reports whether a node's copy has received any data yet.
+// WithNewCopies returns a [Finding] in which replicas that were built from a readable but suspect
+// active are suspect too. They have inherited its documents, and must remain suspect after that
+// active has left the chain.
 //
-// It only does so if the active is readable but may have wrong documents. The new replicas have
-// inherited those documents, and must remain suspect even after that active has left the chain.
+// The callback reports whether a node's copy has received any data yet.
 func (f Finding) WithNewCopies(chain vbmap.Chain, hasData func(node string) bool) Finding {
 	source, isKnown := f.Copies[chain.Active()]
 	if !isKnown || source.Unreadable || f.IsGood(chain.Active()) {
@@ -190,18 +190,17 @@ func (f Finding) Chosen(chain vbmap.Chain, node string) Finding {
 	return f.in(chain)
 }
 
-// The method named "in" returns f updated for the vbucket's current chain. It clears Copies once no
-// suspect copy is left, or once the active satisfies [Finding.IsGood] and all suspect copies have
-// left the chain. Those copies move to Obsolete, so that they aren't reused.
+// The method named "in" returns f updated for the vbucket's current chain. If the bad copies have
+// all left the chain and the active is good, it clears Copies and lists the bad ones in Obsolete,
+// so that they aren't reused. It also clears Copies if all copies are good.
 func (f Finding) in(chain vbmap.Chain) Finding {
 	bad := lists.Keep(f.nodes(), func(node string) bool { return !f.IsGood(node) })
 	f.Recheck = f.Recheck || (len(bad) > 0 && len(lists.Exclude(chain.Members(), f.nodes()...)) > 0)
 	if len(bad) == 0 || (f.IsGood(chain.Active()) && !slices.ContainsFunc(bad, chain.Contains)) {
 		f = Finding{Obsolete: lists.Union(f.Obsolete, bad), Due: f.Due, Reported: f.Reported, Recheck: f.Recheck}
 	}
-	// f.Obsolete keeps bad copies from rejoining the chain, so it is pointless for a node that has
-	// already rejoined. That can happen if the node had the vbucket's last copy, or if a manager of
-	// an older release has put it back.
+	// A node that is back in the chain no longer counts as obsolete. It may have been put back
+	// because no other copy was left, or by a manager of an older release.
 	f.Obsolete = lists.Keep(f.Obsolete, func(node string) bool { return !chain.Contains(node) })
 	return f
 }

@@ -30,11 +30,11 @@ func (e *Evidence) ExpiresEarly(node string, at int64) {
 	e.expires[node] = earliest(e.expires[node], at)
 }
 
-// expiry returns the new [Copy].Expires for a node whose copy has just been compared.
+// expiry returns the time at which a node's copy, which has just been compared, will first expire a
+// document too early: see [Copy].Expires.
 //
-// The new result normally replaces the old value. But a comparison that skipped a copy may have
-// missed a difference in expiry times, so in that case expiry returns the earlier of the two
-// values.
+// A comparison that skipped some copy may have missed such a document, so it can only move the
+// recorded time earlier.
 func (f Finding) expiry(chain vbmap.Chain, node string, e Evidence) int64 {
 	expires := e.expires[node]
 	if len(e.Differing) > 1 { // a replica may share the expiry in which the active differs from another
@@ -50,11 +50,9 @@ func (f Finding) expiry(chain vbmap.Chain, node string, e Evidence) int64 {
 	return expires
 }
 
-// The method named "at" returns f with Due and Reported updated for the given time. It also returns
-// true, once for each value of Due, if that time has been reached: the active may then have deleted
-// documents whose expiry times are wrong.
-//
-// The old value of Due is checked too, because the active may have changed since the previous call.
+// The method named "at" returns f with Due and Reported updated for the given time. The boolean
+// means that a possible loss must be reported now, because the current or previous active may have
+// begun to expire documents too early. It is only true once for each loss.
 func (f Finding) at(now time.Time, chain vbmap.Chain) (_ Finding, isLoss bool) {
 	before := f.Due
 	f.Due = 0

@@ -78,9 +78,9 @@ func (b Bucket) remedy(doc store.BucketDoc, vbs []uint16) string {
 		keep := b[vb].Keep(doc.Map[vb])
 		byKeep[keep] = append(byKeep[keep], vb)
 	}
-	// Where no copy is known to be correct, the operator has to choose a node for keep-copy. One
-	// command only covers all such vbuckets if they are on the same nodes. Otherwise refer to the
-	// status command, which has separate advice for each group of vbuckets.
+	// If no copy is known to be correct, the advice is to run keep-copy with a node of the
+	// operator's choice. A single such command can't cover vbuckets on different nodes, so in that
+	// case refer the operator to the status command for details.
 	members := func(vb uint16) []string { return slices.Sorted(slices.Values(doc.Map[vb].Members())) }
 	undecided := byKeep[""]
 	for _, vb := range undecided {

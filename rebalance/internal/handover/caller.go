@@ -69,8 +69,8 @@ func (*memory) lock(context.Context) func() { return nil }
 
 func (*memory) hasNoCaller() bool { return false }
 
-// abandoned remembers when the agent noticed that the process behind a [request] had died. That
-// time serves as the request's deadline, so it must stay the same from one report to the next.
+// abandoned remembers when the agent first noticed that the process behind a [request] had died.
+// The agent tells the leader that the request ended at that time.
 type abandoned struct {
 	mu    sync.Mutex
 	id    string

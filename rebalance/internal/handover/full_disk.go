@@ -1,9 +1,9 @@
 package handover
 
 // A process asks for [Permission] to stop the engine by writing a file, and the agent answers in
-// another file. On a full disk, a process that runs as root may still be able to write while the
-// agent can't. The node would then be failed over for a stop that never happens. There are two
-// precautions:
+// another file. On a full disk, a process that runs as root may be able to ask, while the agent
+// can't answer. The leader would fail the node over in preparation, but the process would never
+// learn that it may stop the engine. There are two precautions:
 //
 //   - The process doesn't ask while the disk is full for users other than root.
 //   - If the disk fills up later, or the agent has reached a quota, the agent overwrites the

@@ -38,17 +38,17 @@ const (
 type Answer struct {
 	ID string `json:"id"`
 	// Final means that the leader has finished with the request. Other answers only show that a
-	// leader is working on it. A final answer lets the engine stop, unless it has a Problem and the
-	// request was for [Permission].
+	// leader is working on it. After a final answer the engine may stop, except that a Problem
+	// denies a request for [Permission].
 	Final bool `json:"final,omitempty"`
 	// Problem is only set in a final answer. It says why the node hasn't left all its buckets, or
 	// why the cluster can't spare the machine now.
 	Problem string `json:"problem,omitempty"`
 	// Queued says what the handover is waiting for.
 	Queued string `json:"queued,omitempty"`
-	// Kind repeats the [Kind] of the request, to confirm that the leader has understood it. It is
-	// empty if the leader or the agent is older than 1.1, in which case the request is treated as
-	// [Certain].
+	// Kind repeats the [Kind] of the request to stop, to confirm that the leader has understood it.
+	// It is empty if the leader or the agent is older than 1.1. Those releases assume that the
+	// engine will stop whatever the answer.
 	Kind Kind `json:"kind,omitempty"`
 }
 
@@ -115,8 +115,8 @@ func (c Call) Ask(ctx context.Context, box Mailbox) error {
 	w.own.Deadline = time.Now()
 	unended := put(box, RequestFile, w.own)
 	if err == nil {
-		// The handover has succeeded, so ignore a failure to write the new deadline. Once the final
-		// answer has arrived, [pending] treats our request as ended anyway.
+		// The handover has succeeded, so it doesn't matter if the write above has failed. The
+		// leader's answer already shows that nobody is waiting: see [pending].
 		return nil
 	}
 	return errors.Join(err, unended)
@@ -125,11 +125,11 @@ func (c Call) Ask(ctx context.Context, box Mailbox) error {
 var errStoppingAnyway = errors.New("another call is stopping the engine without asking for permission. " +
 	"Ask again once the engine is back")
 
-// yieldsTo reports whether c has to fail because the [Mailbox], which only holds one request, is
-// needed for the given [Stop]. A request for [Permission] yields to one of any other [Kind].
+// yieldsTo reports whether c must fail to make way for another request to stop the same engine,
+// since only one request can be pending. A request for [Permission] gives way to any other [Kind],
+// because those stops may happen regardless, and must not be delayed.
 //
-// The other stop may go ahead even if the leader objects, so c must not delay its handover. Nor
-// must c mistake the answer to that stop for its own permission.
+// Failing also keeps c from mistaking the other request's answer for its own permission.
 func (c Call) yieldsTo(other Stop) bool {
 	return c.Kind == Permission && other.ID != "" && other.Kind != c.Kind
 }
@@ -173,9 +173,8 @@ func (w *waiter) await(ctx context.Context) error {
 		case w.last.Final && w.last.ID == w.own.ID:
 			return errors.New(printable.Line(w.last.Problem))
 		case !isOwn && (w.last.Final || !time.Now().Before(current.Deadline)):
-			// The mailbox only holds one request. A later call has overwritten ours, so we have
-			// been waiting for its answer instead, and it has failed. It may just have had less
-			// time than we have, so post our request again.
+			// Another caller's request has replaced ours in the mailbox, and has failed. That
+			// caller may just have had an earlier deadline, so post our request again.
 			w.last = delivery{}
 			if err := w.post(ctx); err != nil {
 				return err
@@ -203,9 +202,9 @@ func (w *waiter) await(ctx context.Context) error {
 
 const askAgain = "Ask again when the status shows nothing wrong, and allow enough time"
 
-// wayOut returns the given advice as a sentence to append to an error. It returns "" unless the
-// call asks for [Permission] to stop the engine, since no other [Kind] of stop is necessarily
-// blocked by the error.
+// wayOut formats advice on how to get [Permission] to stop the engine, for appending to an error
+// message. It returns "" if the call doesn't ask for permission, because the stop can then go ahead
+// anyway.
 func (c Call) wayOut(text string) string {
 	if c.Kind != Permission {
 		return ""

@@ -67,9 +67,8 @@ func (r *Relay) Mark() (none Stop) {
 
 // pending returns the latest request in the [Mailbox], if any.
 //
-// If the request has had its final answer, pending moves its Deadline to the time of that answer,
-// to show that nobody is waiting any more. [Call.Ask] normally does so itself, but may have been
-// killed first.
+// If the request has had its final answer, pending sets its Deadline to the time of that answer, so
+// that it counts as ended. The requesting process normally does this, but may have been killed.
 func pending(box Mailbox) request {
 	asked := get[request](box, RequestFile)
 	if asked.ID == "" {

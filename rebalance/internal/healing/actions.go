@@ -138,11 +138,11 @@ func (s *Service) confirm(ctx context.Context, a *attempt) (*facts, error) {
 	return f, f.confirms(a)
 }
 
-// confirms returns an error if the automatic failover is no longer needed or allowed, judging by f,
-// which has just been gathered.
+// confirms checks a planned automatic failover against freshly gathered [facts]. It returns an
+// error if the failover is no longer needed or allowed.
 //
-// Freshly gathered [facts] lack some details, such as which disks are failing. Those are filled in
-// from a.basis.
+// Details that aren't gathered anew, such as which disks are failing, are copied from the facts on
+// which the failover was planned.
 func (f *facts) confirms(a *attempt) error {
 	f.Unfinished = a.basis.Unfinished
 	for i, n := range f.Nodes {

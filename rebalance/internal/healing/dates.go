@@ -16,8 +16,8 @@ import (
 // first read it.
 type dates map[int64]time.Time
 
-// next returns a new [dates] table for the timestamps in h. A timestamp that is already in d keeps
-// its value on the monotonic clock. It doesn't modify d.
+// next returns a new [dates] table for the timestamps in h, without modifying d. It reuses the
+// conversions that d already has, so that each timestamp is only converted once.
 func (d dates) next(h *catalog.Healing, now time.Time) dates {
 	next := dates{}
 	add := func(stored time.Time) {

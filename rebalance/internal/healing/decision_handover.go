@@ -56,8 +56,8 @@ type release struct {
 	isRepeated bool
 }
 
-// record stores the effects of a [release]. It adds or removes the node's [catalog.CleanStop]
-// according to the [turnOutcome], and records an incident if the release reports a new problem.
+// record stores the outcome of a node's request to stop its engine. It updates whether the node
+// counts as stopping, and adds an incident if there is a new problem.
 func (r release) record(h *catalog.Healing, at time.Time) {
 	switch r.turn {
 	case turnKept:
@@ -107,9 +107,9 @@ func (d *decision) advanceStop(n node, progress *stopProgress) {
 		mustAbort := d.handoverRefusal(n) != nil || !hasTime
 		d.awaitStep(mustAbort)
 	case stopPersisting:
-		// The other nodes are writing their changes to disk, so that we can declare the stop safe.
-		// Abort if we can't do that anyway, for example because time is short. The step's timeout
-		// may be too long, since the node may have sent a new request with an earlier deadline.
+		// We are waiting for the other nodes to write their changes to disk. Abort the wait if the
+		// stop can no longer be declared safe. The wait's own timeout isn't enough, because the
+		// node may since have sent a request with an earlier deadline.
 		mustAbort := !d.mayBeSpared(n, progress)
 		d.awaitStep(mustAbort)
 	case stopPreempted, stopMoved:
@@ -135,8 +135,9 @@ func (d *decision) advanceStop(n node, progress *stopProgress) {
 	}
 }
 
-// awaitStep records that a running [step] is preparing a node to stop its engine, so that no other
-// work starts meanwhile. If mustAbort is set, that step is to be interrupted.
+// awaitStep keeps other work from starting while a running [step] prepares a node to stop its
+// engine. If mustAbort is set, because the preparation has become pointless or too slow, awaitStep
+// also has the step interrupted.
 func (d *decision) awaitStep(mustAbort bool) {
 	d.awaitsStop = true
 	if mustAbort {
@@ -144,9 +145,8 @@ func (d *decision) awaitStep(mustAbort bool) {
 	}
 }
 
-// mayBeSpared reports whether the leader may yet declare it safe to stop a node's engine. It is
-// false if the node hasn't asked for such a judgement, if there is a [decision.objection], or if
-// too little time is left for the [persistStep].
+// mayBeSpared reports whether a node has asked if it can safely stop its engine, and the answer can
+// still be yes. That requires enough time for the other nodes to write their changes to disk.
 func (d *decision) mayBeSpared(n node, progress *stopProgress) bool {
 	return n.needsVerdict() && d.timeLeft(n) > windDownTime/2 && d.objection(n, progress) == nil
 }
@@ -170,8 +170,8 @@ func (f *facts) timeLeft(n node) time.Duration { return n.Machine.Stop.Deadline.
 // Nodes that ask for permission to stop are handled by [decision.advancePermission] instead.
 func (d *decision) awaitTurn(n node, progress *stopProgress) {
 	refusal := d.handoverRefusal(n)
-	// If the settings don't allow moving actives off a stopping node, the node normally needn't
-	// wait. But if the setting changed during such moves, it has to wait for them to end.
+	// If handovers are disabled, the node can stop at once. But if they were disabled in the middle
+	// of a handover, the node must wait for the running moves to end.
 	areHandoversOff := !handsOver(d.Settings) && d.Run != rebalancer.Handover
 	switch {
 	case areHandoversOff, !d.takesPart(n.Name):
@@ -278,15 +278,13 @@ func (d *decision) isHealing() bool {
 	return d.Run.Automatic() || slices.ContainsFunc(slices.Collect(maps.Keys(d.memory.running)), kind.isAutomatic)
 }
 
-// release ends a node's wait to stop its engine. If some buckets still depend on the node, the
-// answer reports that as a problem, with the given error as the reason.
-//
-// The node is recorded as stopping if there is no such problem, if it has handed over some
-// vbuckets, or if systemd is stopping its engine. That record makes other stops wait, and delays an
-// automatic failover so that the node can restart.
+// release sends the final answer to a node's request to stop its engine. If some buckets still
+// depend on the node, the answer reports a problem, with the given error as the reason.
 func (d *decision) release(n node, why error) {
 	endedBeforeItWasSeen := n.Machine.Stop.Deadline.Before(d.memory.stops[n.Name].seenAt)
 	r := release{node: n, problem: d.whyStillInBuckets(n.Name, why), isRepeated: n.InRestartWindow && endedBeforeItWasSeen}
+	// Record the node as stopping if it is expected to stop, or has already given up vbuckets. The
+	// record makes other stops wait, and delays an automatic failover so that the node can restart.
 	keepsTurn := r.problem == nil || n.Machine.Stop.BySystemd || d.hasMoved(n.Name)
 	if keepsTurn {
 		r.turn = turnKept

@@ -38,10 +38,9 @@ type lossOn struct {
 // after a [cluster.PossibleLoss]. If so, the manager neither discards those copies nor removes the
 // node.
 //
-// The result is true unless one of the following is known:
+// Any of these facts rules that out:
 //
-//   - At some time after the loss, the node was in the map with no changes that the other copies
-//     lacked, so it can't have had the missing writes either.
+//   - Since the loss, the node has been seen in the map without any changes of its own.
 //   - The node's copies of the bucket are gone.
 //   - The node has been added back, and the missing writes were made after it was failed over.
 func (f *facts) mayHaveWrites(name, bucket string, loss cluster.PossibleLoss) bool {
@@ -57,9 +56,9 @@ func (f *facts) mayHaveWrites(name, bucket string, loss cluster.PossibleLoss) bo
 	}
 }
 
-// observeCopies updates the fields Unrelated and Rejoining of the [history], which track whose old
-// copies may hold writes that the current copies lack. It needs the status in f.Goal, which is only
-// set during a call of [Service.Reconcile].
+// observeCopies updates [history.Unrelated] and [history.Rejoining], so that [facts.mayHaveWrites]
+// can tell which nodes may hold lost writes. It needs f.Goal, which is only set during a call of
+// [Service.Reconcile].
 func (f *facts) observeCopies() {
 	unrelated, rejoining := map[lossOn]bool{}, map[string]bool{}
 	for _, n := range f.Goal.members {
@@ -78,9 +77,9 @@ func (f *facts) observeCopies() {
 				case isKnown:
 					unrelated[key] = before || isCompared
 				case !b.Checked.IsZero() && !loss.Found.After(f.Goal.Now):
-					// This loss is new to us. A node that has stayed in the map and has no diverged
-					// changes doesn't have the lost writes. That only follows from a map that is
-					// newer than the loss, hence the comparison of times above.
+					// Judge a new loss only by a status that is recent enough to reflect it. A node
+					// that has stayed in the map and has no diverged changes can't have the lost
+					// writes.
 					unrelated[key] = isClean && !rejoining[n.Name]
 				}
 			}
@@ -146,13 +145,12 @@ func (f *facts) damageIn(p catalog.PendingReturn, doc store.BucketDoc) error {
 	return err
 }
 
-// damageAfterHandover is the variant of [facts.damageIn] for a node that was failed over for a
-// planned stop. It returns an error if an operator has to intervene before the node gets its
-// vbuckets back.
+// damageAfterHandover returns an error if a node that was failed over for a planned stop can't get
+// its vbuckets back without an operator's help.
 //
-// Such a node may rejoin a bucket that has lost data, because the janitor then restores lost
-// vbuckets from the node's copies, and doesn't delete copies that hold lost writes. An operator is
-// only needed if data is still missing after that.
+// Unlike [facts.damageIn], it lets the node rejoin a bucket that has lost data, because the janitor
+// can restore lost vbuckets from the node's copies, and keeps any writes that only the node has. An
+// operator is only needed if data is still missing afterwards.
 func (f *facts) damageAfterHandover(name string, doc store.BucketDoc) error {
 	if !catalog.Needs(doc, name) {
 		return f.conflictIn(doc)

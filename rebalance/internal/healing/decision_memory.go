@@ -65,8 +65,8 @@ func (s *step) subject() subject {
 
 // failure is the retry state of a [step] that has failed.
 //
-// One bad copy or bucket must not hold up the others, so the step continues at once without it. The
-// skipped copies and buckets are retried after a backoff, which begins a new [round].
+// If only some copies or buckets have failed, the step is repeated at once for the rest. The failed
+// ones are retried after a backoff.
 type failure struct {
 	// cause is the error of the latest failed attempt.
 	cause error
@@ -142,8 +142,8 @@ func (m *memory) handleBegin(s *step) {
 	}
 }
 
-// handleEnd records how a [step] has ended, and updates its backoff. Many steps end with a
-// rebalance. For those, hasRun means that the rebalance was started, and that err is its result.
+// handleEnd records the result of a [step], and updates its backoff. The boolean is true if the
+// step got as far as starting a rebalance.
 func (m *memory) handleEnd(s *step, err error, hasRun bool, now time.Time) {
 	delete(m.running, s.kind)
 	if s.kind.isForStop() {

@@ -21,14 +21,13 @@ import (
 // has the rules.
 
 const (
-	// quietTime is how long nodes get no permission to stop their engines after the members have
-	// changed. The change may be part of a replacement of several machines, which a stop must not
-	// disturb. The delay is a fallback for release 1.1, whose command doesn't record replacements
-	// in the store.
+	// quietTime is how long engines are refused permission to stop after a change of membership, in
+	// case more machines are about to be replaced. It is needed because release 1.1 doesn't record
+	// in the store that a replacement is in progress.
 	quietTime = time.Minute
-	// longestReplacement is how long replacing a cluster's machines is assumed to take at most. A
-	// new leader that finds a more recent change of membership may have taken over in the middle of
-	// a replacement. It therefore acts as if it had just seen that change: see [quietTime].
+	// longestReplacement is the longest that replacing a cluster's machines is assumed to take. If
+	// the membership has changed within this period, a new leader waits for [quietTime] before it
+	// lets an engine stop.
 	longestReplacement = 10 * time.Minute
 )
 
@@ -53,8 +52,8 @@ func (d *decision) advancePermission(n node, progress *stopProgress) {
 	why, refusal := d.objection(n, progress), d.handoverRefusal(n)
 	isInBuckets := d.bucketsOf(n.Name) != nil
 	isLate := left <= 0 || (isInBuckets && left <= phase.timeNeeded())
-	// If the node's vbuckets can't be moved away, refuse the permission at once. But if the node
-	// has become unreachable since it asked, let it wait: its agent may just be restarting.
+	// If the node's vbuckets can't be moved away, refuse at once to let its engine stop. Being
+	// unreachable is an exception, because that may pass: the node's agent may just be restarting.
 	cannotHandOver := isInBuckets && refusal != nil && n.isReachable()
 	mayKeepWaiting := phase == stopWaiting && left > windDownTime
 	isComplete := !isInBuckets && progress.hasAwaitedDisks
@@ -144,9 +143,9 @@ func (d *decision) otherMembers(n node) (problem error) {
 		if other.Name == n.Name {
 			continue
 		}
-		// Normally n must not stop if another node has asked to stop too. But simultaneous
-		// [handover.Advisory] requests would then all block each other. So for an advisory request,
-		// another node's request only counts if it is [handover.Certain].
+		// Another node's request to stop normally blocks this one. If this one is
+		// [handover.Advisory], only count stops that can't be called off. Otherwise several nodes
+		// that ask at once would all be told that stopping is unsafe.
 		markCounts := n.asksPermission() || !other.needsVerdict()
 		isAboutToStop := (other.hasAnnouncedStop() && markCounts) || slices.Contains(d.turns, other.Name)
 		isNotBackYet := other.InRestartWindow || d.Return(other.Name).Planned
@@ -174,8 +173,8 @@ func (d *decision) otherMembers(n node) (problem error) {
 // otherWork returns an error if n shouldn't stop because the cluster is in the middle of something,
 // such as a maintenance window or a rolling restart.
 //
-// Rebalances and the manager's own repairs only count if n has asked for [handover.Permission].
-// Other kinds of stop can't be prevented, so they interrupt such work instead.
+// Rebalances and the manager's own repairs only count if n is waiting for permission to stop. A
+// node that may stop regardless interrupts such work instead.
 func (d *decision) otherWork(n node, progress *stopProgress) error {
 	runYields := d.Run.Automatic() && progress.phase.hasBegun()
 	hasUnfinishedRebalance := d.Retry != "" || (d.Run != "" && !runYields)
@@ -214,8 +213,8 @@ func (d *decision) haveMembersJustChanged() bool {
 // The named node is about to stop, and may already have been failed over for that purpose. Its
 // copies aren't counted as missing.
 func (f *facts) missingReplicas(name string) error {
-	// Apart from the named node, a failed-over node's copies count as missing. The maps may still
-	// list them, because a failover changes the maps last.
+	// Count the copies on other failed-over nodes as missing. The maps may still list them, because
+	// a failover changes the maps last.
 	leaving := lists.Exclude(f.FailedOver, name)
 	for _, doc := range f.Buckets {
 		own := 1

@@ -13,10 +13,11 @@ import (
 // says what happens in each [stopPhase], and only [stopProgress.handle] changes the phase. "One
 // reboot, from start to end" in the package documentation describes the steps.
 
-// stopPhase is how far the preparations for stopping a node's engine have come. If all goes well,
-// the phases are waiting, moving, moved, leaving, left, releasing and released.
+// stopPhase is how far the preparations for stopping a node's engine have come. Normally the node's
+// actives move away, the node is failed over, and the leader sends its final answer.
 //
-// If [node.needsVerdict] is true, a [persistStep] adds a detour from moved to persisting and back.
+// If the node has asked whether stopping is safe, the leader also waits for the other nodes to
+// write their changes to disk.
 type stopPhase string
 
 const (
@@ -37,9 +38,7 @@ func (p stopPhase) hasBegun() bool { return p != stopWaiting }
 
 func (p stopPhase) isInStep() bool { return p == stopMoving || p == stopPersisting || p == stopLeaving }
 
-// timeNeeded returns how much time the remaining preparations for stopping an engine need in this
-// phase. Permission to stop is refused if a bucket still depends on the node, and the request will
-// time out sooner than that.
+// timeNeeded returns how much time to allow for the remaining preparations for stopping an engine.
 func (p stopPhase) timeNeeded() time.Duration {
 	if p == stopWaiting || p == stopMoving || p == stopPreempted {
 		return windDownTime
@@ -75,11 +74,9 @@ const (
 // stopTransitions is the state machine of a planned stop. For each event, it lists the phases in
 // which the event applies, and the phase that follows. In any other phase, the event is ignored.
 //
-// Events that report the end of a [step] also apply in [stopWaiting], because the step may have
-// been started for an earlier request to stop the same node.
-//
-// A step that fails is never retried, because a stop has no time for a backoff. A step is only
-// repeated if it was interrupted for something more urgent.
+// Some work can end while the phase is still [stopWaiting], because it was started for an earlier
+// request to stop the same node. No transition retries failed work, because a stop has no time for
+// a backoff.
 var stopTransitions = map[stopEvent]struct {
 	from []stopPhase
 	to   stopPhase
@@ -125,7 +122,7 @@ type stopProgress struct {
 	// seenAt is when this manager first saw the node's request to stop. It doesn't change if a
 	// later call continues the same stop.
 	seenAt time.Time
-	// calledAt is like seenAt, but is reset whenever the node sends a new request to stop.
+	// calledAt is when this manager first saw the node's most recent request to stop.
 	calledAt time.Time
 	// endedAt is when the latest [step] for this node ended, or zero if none has.
 	endedAt time.Time
@@ -142,8 +139,8 @@ type stopProgress struct {
 // hasTurn reports whether it is this node's turn to stop. Nodes stop one at a time, so all others
 // have to wait meanwhile.
 //
-// The turn begins when the node starts to hand over its vbuckets. It ends with the node's
-// [release], unless that has the outcome [turnKept].
+// The turn begins when the node starts to hand over its vbuckets. After the leader's final answer,
+// it only continues if the node is still expected to stop.
 func (p *stopProgress) hasTurn() bool {
 	if p.phase.isDecided() {
 		return p.release.turn == turnKept
@@ -151,9 +148,9 @@ func (p *stopProgress) hasTurn() bool {
 	return p.phase.hasBegun()
 }
 
-// changedAt returns the time of the node's latest request to stop or the end of its latest [step],
-// whichever is later. Older observations can't show that the stop is safe, because another node may
-// have failed in the meantime.
+// changedAt returns when the node last asked to stop or finished a preparatory [step]. The leader
+// only approves the stop based on a [survey] of the cluster that began after this time, so as not
+// to overlook a recent failure.
 func (p *stopProgress) changedAt() time.Time { return latest(p.calledAt, p.endedAt) }
 
 func (p *stopProgress) handle(e stopEvent) {

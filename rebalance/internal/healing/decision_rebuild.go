@@ -52,17 +52,15 @@ func (f *facts) refusesRebuild() string {
 // nodes. There are two reasons to do so:
 //
 //   - An automatic failover has scheduled a rebuild, and the configured delay has passed.
-//   - [Service.Reconcile] is running, which rebuilds replicas after any kind of failover.
-//
-// Reconcile may also start a rebalance that restores the replicas anyway. So in the second case,
-// the rebuild waits while the moves of that rebalance are being calculated.
+//   - [Service.Reconcile] is running. It first waits to learn whether a full rebalance is needed,
+//     since that would restore the replicas anyway.
 func (d *decision) wantsRebuild() bool {
 	switch at := d.rebuildAt(); {
 	case d.Run == rebalancer.Rebuild, d.refusesRebuild() != "":
 		return false
 	case !at.IsZero():
-		// A rebuild is scheduled. Wait until it is due, unless this manager has already tried it
-		// and failed. The backoff in d.memory then decides when to retry.
+		// Wait until the scheduled rebuild is due. After a failed attempt by this manager, the
+		// backoff in d.memory replaces the schedule.
 		return !d.At.Before(at) || d.memory.failures[subject{kind: rebuildStep}].cause != nil
 	}
 	return d.pursuesGoal() && !slices.ContainsFunc(d.Goal.Buckets, func(b cluster.BucketStatus) bool { return b.Map.Planning })

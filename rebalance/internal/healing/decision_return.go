@@ -103,22 +103,21 @@ func (d *decision) planReturn(p catalog.PendingReturn) plannedReturn {
 // returnOf builds the next [step] that gives a failed-over node its vbuckets back. The second
 // argument lists buckets to leave out, because an earlier attempt failed in them. The result is nil
 // if only those buckets are left.
-//
-// Buckets from which the node was never removed come last, because they may have nothing to move.
 func (f *facts) returnOf(p catalog.PendingReturn, failed []string) *step {
 	free, _ := unobstructed(except(f.Buckets, failed), func(doc store.BucketDoc) error { return f.rejoinObstacle(p, doc) })
 	buckets := namesOf(except(free, p.Without))
 	if buckets == nil && failed != nil {
 		return nil
 	}
+	// The buckets in p.Without may have nothing to move, so do the others first.
 	for _, doc := range named(free, p.Without) {
 		if catalog.Needs(doc, p.Node) {
 			buckets = append(buckets, doc.Name)
 		}
 	}
-	// The step also covers any other healthy nodes that have been added back, but not yet
-	// rebalanced in. That allows its rebalance to discard their diverged copies. Otherwise such
-	// copies would make the rebalance refuse to run.
+	// A rebalance refuses to run if a node has diverged copies that it isn't allowed to discard. So
+	// extend that permission to the other healthy nodes that have been added back, but not yet
+	// rebalanced in.
 	nodes := lists.Union([]string{p.Node}, lists.Intersect(f.addedBackNodes(), f.names(node.isHealthy)))
 	interrupts := !p.AwaitsRebuild && f.lacksReplicas(buckets)
 	return &step{kind: returnStep, nodes: nodes, order: f.returnOrder(nodes, buckets), interrupts: interrupts}
@@ -142,12 +141,9 @@ func (f *facts) lacksReplicas(buckets []string) bool {
 	return slices.ContainsFunc(named(f.Buckets, buckets), planner.LacksReplicas)
 }
 
-// abandonsReturn reports whether to cancel a [returnStep] that hasn't started its rebalance yet. At
-// that stage, the step may block failovers and the janitor while it saves the node's diverged
-// changes.
-//
-// The step gives way if another node has become unhealthy or is about to stop. It is also cancelled
-// if a maintenance window has opened.
+// abandonsReturn reports whether to cancel the adding back of a failed-over node before its
+// rebalance has started. That work can block failovers and the janitor, so it gives way if another
+// node becomes unhealthy or is about to stop. A maintenance window cancels it too.
 func (d *decision) abandonsReturn() bool {
 	s := d.memory.running[returnStep]
 	return s != nil && (d.Maintenance || d.stopsHealing ||
@@ -182,8 +178,8 @@ func (f *facts) returnOrder(nodes, buckets []string) rebalancer.Order {
 // isObsolete reports whether a [catalog.Failback] can be dropped, because it is no longer wanted or
 // has nothing left to move back.
 //
-// While a node is preparing to stop, its actives may not have moved away yet. Its failback is
-// therefore kept even if there is nothing to move back.
+// A stopping node's failback is recorded before its actives move away, so having nothing to move
+// back doesn't yet make it obsolete.
 func (f *facts) isObsolete(p catalog.Failback) bool {
 	docs := named(f.Buckets, []string{p.Bucket})
 	return !addsBack(f.Settings) || slices.Contains(f.Leaving.Nodes, p.Node) || len(docs) == 0 ||

@@ -28,11 +28,11 @@ const (
 	ampleTime = 2 * time.Minute
 	// slowestBoot limits how long a stopping node waits for another machine to come back from a
 	// planned reboot, so that the two aren't down together. It counts from when that machine handed
-	// over its vbuckets. The wait never uses up the node's last [ampleTime].
+	// over its vbuckets. The node stops waiting sooner if its own deadline is less than [ampleTime]
+	// away.
 	slowestBoot = 15 * time.Minute
-	// givenUpExpiry is how long the leader remembers a request to stop an engine after the request
-	// has ended unsuccessfully, for example with a refusal. Someone may stop the engine anyway, and
-	// this time is enough for that to show.
+	// givenUpExpiry is how long the leader still expects an engine to stop after its request to
+	// stop was refused or abandoned, in case someone stops the engine anyway.
 	givenUpExpiry = 5 * time.Second
 )
 
@@ -50,11 +50,8 @@ func (f *facts) isMarked(n node) bool {
 }
 
 // hasTurn reports whether a node that has asked for permission to stop its engine is past the stage
-// of waiting in line. That is true in two cases:
-//
-//   - The previous [decision] let the node go ahead.
-//   - The store recorded the node as stopping within the last [handover.Expiry]. The sender of an
-//     earlier request may be stopping the engine right now.
+// of waiting in line. A node that was recently recorded as stopping keeps its turn when it asks
+// again, because its engine may already be shutting down.
 func (f *facts) hasTurn(name string, last *decision) bool {
 	stopped := f.StoppedAt(name)
 	hasRecentStop := !stopped.IsZero() && f.At.Sub(f.Dates.of(stopped)) <= handover.Expiry
@@ -80,8 +77,7 @@ func (f *facts) handoverRefusal(n node) error {
 }
 
 // blockage returns a temporary reason why a stopping node's vbuckets can't be moved away yet, or
-// nil. The node waits for as long as its request allows, and keeps its vbuckets if the reason
-// persists.
+// nil. If the reason persists until the stop's deadline, the vbuckets stay where they are.
 func (d *decision) blockage(n node) error {
 	ahead, run := d.stopsAhead(n), cmp.Or(d.Run, d.Retry)
 	isOperatorsRun := run.Resumes()
@@ -117,8 +113,8 @@ func (d *decision) stopsAhead(n node) (names []string) {
 	for _, other := range slices.Concat(d.Nodes, d.Away) {
 		hasBegun := other.InRestartWindow || d.hasReached(other, stopPhase.hasBegun)
 		isStillStopping := hasBegun && !other.hasRestarted()
-		// InRestartWindow means that the store has recently recorded n as stopping. In that case n
-		// doesn't wait for another node that is stopping too, or each would wait for the other.
+		// If n is already recorded as stopping, it doesn't wait for another stopping node.
+		// Otherwise each would wait for the other.
 		hasBegunFirst := isStillStopping && !n.InRestartWindow
 		isAhead := slices.Contains(d.turns, other.Name) || hasBegunFirst
 		if other.Name != n.Name && isAhead {
@@ -128,9 +124,8 @@ func (d *decision) stopsAhead(n node) (names []string) {
 	return names
 }
 
-// hasReached reports whether a node is stopping, and its [stopPhase] satisfies the predicate. A
-// node that d is about to send a [release] has reached the end, although its phase doesn't show
-// that yet, so it always counts.
+// hasReached reports whether a node is stopping, and its [stopPhase] satisfies the predicate. If d
+// is about to send the node its final answer, the node counts as having reached every phase.
 func (d *decision) hasReached(n node, isReached func(stopPhase) bool) bool {
 	progress := d.memory.stops[n.Name]
 	isReleased := slices.ContainsFunc(d.releases, func(r release) bool { return r.node.Name == n.Name })
@@ -207,8 +202,8 @@ func (f *facts) restartUnderWay(docs []store.BucketDoc) error {
 	if f.Run.Resumes() {
 		return errors.New("a rolling restart is unfinished, and a rebalance is running")
 	}
-	// Look for a node that the rolling restart may have taken out of the map. Skip the nodes that
-	// will be added back automatically, because the manager itself has failed those over.
+	// Look for a node that the rolling restart may have taken out of the map. Nodes that will be
+	// added back automatically don't count: the manager, not the restart, took them out.
 	candidates := slices.DeleteFunc(lists.Union(f.names(node.up), f.FailedOver), f.Expects)
 	for _, doc := range docs {
 		if out := lists.Exclude(candidates, doc.Map.Nodes()...); len(out) > 0 && planner.LacksReplicas(doc) {
@@ -226,8 +221,8 @@ func (d *decision) getsReplicas(doc store.BucketDoc) bool {
 }
 
 // canSpareTime reports whether a stopping node can afford to wait any longer before it hands over
-// its vbuckets. It can if the time until its deadline exceeds either the time that it has already
-// waited, or [ampleTime].
+// its vbuckets. The handover is left half of the total time until the deadline, or [ampleTime] if
+// that is less.
 func (f *facts) canSpareTime(n node, progress *stopProgress) bool {
 	return f.timeLeft(n) > min(f.At.Sub(progress.seenAt), ampleTime)
 }

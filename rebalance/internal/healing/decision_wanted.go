@@ -28,9 +28,8 @@ func forWanted(offer func(*decision)) func(*decision) {
 // pursuesGoal reports whether a call of [Service.Reconcile] is in progress, and may act on these
 // [facts].
 //
-// Reconcile plans from the status that it read earlier, so the membership must not have changed
-// since. The orchestrator must therefore be in the same state as before, and be either idle,
-// rebuilding replicas or moving actives back.
+// Reconcile plans from a status that it read earlier. It may not act if the orchestrator's state
+// has changed since, or if a running operation could be changing the membership.
 func (f *facts) pursuesGoal() bool {
 	return f.Goal != nil && f.Goal.State == f.State && (f.State == cluster.Idle || f.Run.Yields())
 }
@@ -65,8 +64,9 @@ func (d *decision) offerFailover() {
 	}
 }
 
-// needsFailover reports whether [Service.Reconcile] has to fail m over. A node that should stay in
-// the cluster and is merely down is left to automatic failover.
+// needsFailover reports whether [Service.Reconcile] has to fail m over. The main cases are a member
+// whose machine has been replaced, and a departing member that can't leave normally. A member that
+// should stay and is merely down is left to automatic failover.
 func (d *decision) needsFailover(m member) bool {
 	mayHelp := func(err error) bool {
 		return !errors.Is(err, cluster.ErrStopped) && !errors.Is(err, cluster.ErrCopiesInDoubt) &&
@@ -80,9 +80,9 @@ func (d *decision) needsFailover(m member) bool {
 		isUnfinished := !m.isActive && !d.isReturning(m) && !slices.ContainsFunc(d.Buckets, awaits)
 		return d.isReplaced(m) || (isUnfinished && m.isDead())
 	case !m.isNeeded:
-		// The node should leave, and no bucket depends on it. Fail it over if it can't simply be
-		// removed, because the cluster isn't reported as balanced while the node is an active
-		// member.
+		// The node should leave, and no bucket depends on it. If its removal has failed, or would
+		// discard writes that the cluster has lost, fail it over instead. The cluster can't count
+		// as balanced while the node is an active member.
 		return d.missingWrites(m.Name) != "" || d.memory.hasFailed(removeStep, mayHelp)
 	}
 	return m.isDead() || (m.hasBadDisk() && (!m.isActive || d.memory.hasFailed(rebalanceStep, mayHelp)))
@@ -95,19 +95,19 @@ type refusedAddresses struct {
 }
 
 // isReplaced reports whether a member's machine has been replaced by one that lacks the member's
-// data. This comes to light when [Service.Reconcile] tries to change the member's address, and
-// finds a different engine at the new one.
+// data. That is the case if the caller of [Service.Reconcile] has given the member a new address,
+// but a different engine answers there.
 func (d *decision) isReplaced(m member) bool {
 	isAnotherEngine := d.memory.hasFailed(followStep, func(err error) bool {
 		refused, _ := errors.AsType[refusedAddresses](err)
 		why := refused.byNode[m.Name]
 		return errors.As(why, new(*cluster.AnotherEngineError)) || errors.As(why, new(*cluster.SameEngineError))
 	})
-	// The member must also be gone from its old address. If the caller has given that address to
-	// another node, the member may merely look alive: without an agent, the two engines can't be
-	// told apart.
+	// The member only counts as replaced if its old engine is gone. If its old address has been
+	// given to another node, an answer from there may come from that node, so assume that the old
+	// engine is gone.
 	//
-	// Don't assume so if the new address belongs to another member with data, because the caller
+	// The exception is a new address that belongs to another member with data, because the caller
 	// may have mixed up the addresses of two working nodes.
 	return isAnotherEngine && (m.isDead() || (m.isInTheWay && conditions.BucketsOn(d.Goal.Status, d.Goal.memberAt(m.wanted.Addr)) == nil))
 }
@@ -138,8 +138,8 @@ func (d *decision) offerMembers() {
 	for _, m := range d.Goal.members {
 		switch {
 		case m.isActive, !m.isWanted && !m.isNeeded:
-			// Such a member needn't be added back. (A departing member that still has vbuckets does
-			// need to be, so that a rebalance can move them away.)
+			// There is no need to add back a member that is already active, or one that is leaving
+			// and has no vbuckets left to move away.
 		case m.hasNewAddress(), !m.isUp():
 			d.waitf("%s is failed over, and has not come back", m.Name)
 		case m.isWanted && (m.hasBadDisk() || m.health.Problem == cluster.NodeFlapping):
@@ -189,8 +189,9 @@ func (d *decision) offerRebalance() {
 		// first checks that the member can't hold any writes that the cluster has lost.
 		offer(lists.Exclude(present, inTheWay[0]), nil)
 	case g.missing() != nil, g.has(isPending):
-		// A requested node that isn't ready yet may be meant to replace a departing one, so don't
-		// take any node out for now.
+		// A node is still waiting to join, and may be meant to replace a departing one, so postpone
+		// removals. Only rebalance if replicas are missing, and nodes that have already joined
+		// could take them.
 		needsRebuild := d.refusesRebuild() == "" && slices.ContainsFunc(d.Buckets, planner.LacksReplicas)
 		if needsRebuild && len(present) > len(needed) { // a rebuild can't use the new nodes
 			offer(present, nil)
@@ -198,9 +199,9 @@ func (d *decision) offerRebalance() {
 	case len(leaving) > 0, slices.ContainsFunc(g.Buckets, func(b cluster.BucketStatus) bool { return b.Map.Moving > 0 }):
 		offer(keep, leaving)
 	default:
-		// No rebalance is needed, so failed-over nodes may be removed. The exception is a cluster
-		// that is shrinking to one node: it can't have replicas, so a bucket that should have some
-		// depends on the failed-over nodes' old copies as its only fallback.
+		// No rebalance is needed. Setting isBalanced allows failed-over nodes to be removed, so
+		// leave it unset if only one node is to remain and a bucket wants replicas. The failed-over
+		// nodes then have that bucket's only spare copies.
 		d.isBalanced = len(g.Wanted) > 1 || !slices.ContainsFunc(g.Buckets, g.isTooSmallFor)
 	}
 }
@@ -234,9 +235,9 @@ func (d *decision) offerRemovals() {
 	}
 }
 
-// judgeGoal completes the result of [Service.Reconcile]: whether the cluster has converged, what it
-// is still waiting for, and which losses an operator has to accept. It must run after the next
-// [step] has been chosen.
+// judgeGoal fills in the result of [Service.Reconcile]: whether the cluster has converged, what it
+// is still waiting for, and which losses an operator has to accept. It must run last, because
+// choosing the next [step] can add to those losses.
 func (d *decision) judgeGoal() {
 	g := d.Goal
 	for _, b := range g.Buckets {

@@ -90,8 +90,8 @@ func (f *facts) add(n node, isActive bool, last *decision) {
 	if f.isMarked(n) {
 		f.Marked = append(f.Marked, n)
 	}
-	// A node that is still queued for permission to stop keeps its engine running. Hide its request
-	// everywhere but in f.Marked, so that it is treated like any other node.
+	// A node that is still queued for permission to stop keeps its engine running, so it must not
+	// look as if it were stopping. Clear its request here. The queue uses the copy in f.Marked.
 	onlyWaitsForPermission := n.asksPermission() && !f.hasTurn(n.Name, last)
 	if !f.isMarked(n) || onlyWaitsForPermission {
 		n.Machine.Stop.ID = ""

@@ -107,8 +107,8 @@ func (s *Service) release(ctx context.Context, f *facts, r release) error {
 	if err := s.recordStop(ctx, r, f.At); err != nil {
 		log.Warn("stop_not_recorded", "err", err)
 		// If the store couldn't record that the node is stopping, the next leader might let another
-		// node stop at the same time, so refuse permission. A node that hasn't asked for permission
-		// gets its usual reply, because it may stop regardless.
+		// node stop at the same time, so refuse permission. If the node has merely announced its
+		// stop, there is nothing to refuse.
 		grantsPermission := r.problem == nil && r.node.asksPermission()
 		if grantsPermission && errors.Is(err, errTurnNotStored) {
 			a.Problem = fmt.Sprintf("%s must not stop now: %v. %s", r.node.Name, err, repairFirst)

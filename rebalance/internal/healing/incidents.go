@@ -179,9 +179,9 @@ func recordFailover(h *catalog.Healing, p plan, seen []cluster.IncidentStep, f *
 	}
 	text := fmt.Sprintf("the manager decided to fail over %s: every vbucket has another copy that is in sync%s", subject, rest)
 	if p.isHandover {
-		// A planned stop isn't subject to the limit on automatic failovers (max_nodes), so don't
-		// mention the limit. Nor does it cancel the automatic add-back of a node that a rebalance
-		// was removing, because the node's copies may be needed.
+		// The rest only applies to unplanned failovers. A planned stop doesn't count towards the
+		// limit (max_nodes). It also leaves the automatic add-back in place for a node that was
+		// being removed, because its copies may be needed.
 		h.AddStep(i, f.At, text)
 		return
 	}
@@ -276,18 +276,18 @@ func incidents(doc *catalog.ClusterDocument, returns []cluster.Return) []cluster
 	}
 	all, counted := []cluster.Incident{}, doc.Healing.Count > 0 && len(returns)+len(leaving) == 0
 	for _, incident := range slices.Backward(doc.Healing.Incidents) {
-		// ToDo is set if a failover was refused, possibly in only some buckets. If the nodes are
-		// failed over now, those buckets are still waiting for them to come back. Don't advise a
-		// rebalance for these nodes, because it would be refused.
+		// A failover that was refused in some buckets may have succeeded in others. The remaining
+		// buckets are waiting for the nodes to come back, so don't advise a rebalance, which would
+		// be refused.
 		if incident.ToDo != "" && len(lists.Intersect(incident.Nodes, failedOver)) > 0 {
 			failedOver, counted = lists.Exclude(failedOver, incident.Nodes...), false
 		}
 		if incident.Refused == "" {
-			// Give advice about those of the incident's nodes that are failed over now.
+			// Give advice about the incident's nodes that are still failed over.
 			//
-			// After a planned stop, or once the count of automatic failovers has been reset, limit
-			// the advice to nodes that will be added back automatically. Any other node has
-			// presumably been failed over again since, or is in an operator's hands.
+			// If the incident was a planned stop, or the failover count has been reset, only
+			// include nodes that will be added back automatically. The others are presumably in an
+			// operator's hands.
 			out := lists.Intersect(incident.Nodes, failedOver)
 			if incident.Planned || doc.Healing.Count == 0 {
 				out = lists.Keep(out, doc.Healing.Expects)

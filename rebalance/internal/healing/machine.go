@@ -28,12 +28,11 @@ const (
 	// maxCheckInterval is the longest interval between two checks of whether the same nodes can be
 	// failed over. The interval starts at pollInterval, and doubles after each check.
 	maxCheckInterval = 10 * time.Second
-	// restartTime is how long an engine is given to restart. Once the store has recorded that a
-	// node is stopping, the node counts as stopping for this long. That period is called its
-	// restart window.
+	// restartTime is how long an engine is given to restart. A node counts as stopping for this
+	// long after its stop is recorded. That period is called its restart window.
 	//
-	// If automatic add-back is on, restartTime is also the minimum downtime before the failover of
-	// an engine that is likely to be back soon: see [machine.deadline].
+	// [machine.deadline] also uses it to delay the failover of an engine that seems to be
+	// restarting.
 	restartTime = 2 * time.Minute
 )
 
@@ -97,9 +96,9 @@ func (m *machine) observe(f *facts) (check []string) {
 	m.follow(f)
 	nodes := m.dueNodes()
 	if nodes == nil && !f.hasMajority() {
-		// Most nodes seem to be down, so a failover will be refused for lack of a majority. Carry
-		// on anyway, so that the refusal is reported. Include the outages that no other node has
-		// confirmed, because there may be no node left to confirm them.
+		// Most nodes seem to be down, so a failover will be refused for lack of a majority. Attempt
+		// one anyway, so that the refusal is reported. Mere suspects count here, because there may
+		// be no node left to confirm that they are down.
 		nodes = lists.Keep(f.suspects(), m.isOverdue)
 	}
 	if len(nodes) == 0 {
@@ -165,9 +164,9 @@ func (m *machine) follow(f *facts) {
 	}
 	down := lists.Exclude(f.names(node.isDown), f.FailedOver...)
 	if len(down) > 0 {
-		// There is no point in failing over a node that holds no copies, unless it is being added
-		// back. Such a node may already be in a bucket's server list, and a bucket's replicas are
-		// only rebuilt while all its servers are up.
+		// There is no point in failing over a node that holds no copies. The exception is a node
+		// that is being added back: until a failover removes it from the bucket's server list, its
+		// outage blocks the rebuilding of replicas.
 		down = lists.Union(catalog.InChains(f.Buckets, down), lists.Intersect(down, f.addedBackNodes()))
 	}
 	for _, name := range lists.Exclude(m.down, down...) {
@@ -215,9 +214,9 @@ func (m *machine) dueAt() time.Time {
 			first = at
 		}
 	}
-	// A series of failures could postpone the decision for ever, so wait at most one more failover
-	// delay after the first node is due. Even then, let things settle briefly if an overdue node
-	// has just come back.
+	// A series of failures could postpone the failover for ever. So limit the wait to one extra
+	// failover delay after the earliest node's deadline, plus a short pause if a node has just come
+	// back.
 	if cutoff := first.Add(after); cutoff.Before(all) {
 		return latest(cutoff, m.returned.Add(min(steady, after)))
 	}

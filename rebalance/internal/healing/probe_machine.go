@@ -7,10 +7,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cluster"
 )
 
-// probes has a [probe] for each node whose agent is unresponsive. A probe asks other agents to
-// contact the node's engine, and an agent that can't reach it confirms the outage. A node needs no
-// probe if at least two nodes replicate from it, because those nodes can confirm the outage
-// already.
+// probes has a [probe] for each node whose outage still needs confirming, because its agent is
+// unresponsive. A probe asks other agents whether they can reach the node's engine.
 type probes map[string]*probe
 
 // probe tracks the attempts of other agents to reach a node's engine.

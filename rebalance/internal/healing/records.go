@@ -35,7 +35,7 @@ func recordEnd(h *catalog.Healing, s *step, r *cluster.Report, last failure, now
 	case s.kind == failbackStep && !hasFailed:
 		endFailbacks(h, s.order.Failbacks)
 	case s.kind == rebuildStep && h.Rebuild == nil && !hasFailed && r.Outcome == cluster.Stopped:
-		// h.Rebuild is only set for automatic rebuilds, so this one was started by
+		// No automatic rebuild is on record, so the stopped rebuild was started by
 		// [Service.Reconcile]. Record that an operator has stopped it, so that Reconcile doesn't
 		// start it again.
 		h.RebuildCancelled = true
@@ -193,9 +193,9 @@ func endFailbacksIn(h *catalog.Healing, buckets []cluster.BucketReport) {
 	}
 }
 
-// rebalanceBegan cancels the scheduled work that an operator's rebalance supersedes: moving actives
-// back in the buckets that the rebalance covers, and rebuilding replicas, unless another bucket
-// still lacks some.
+// rebalanceBegan cancels the scheduled work that an operator's rebalance supersedes. It drops each
+// [catalog.Failback] of the rebalanced buckets. It also drops the scheduled rebuild of replicas if
+// no other bucket needs it.
 func rebalanceBegan(h *catalog.Healing, e cluster.RebalanceBegan, docs []store.BucketDoc) {
 	h.EndFailbacks(func(p catalog.Failback) bool { return slices.Contains(e.Buckets, p.Bucket) })
 	if !slices.ContainsFunc(except(docs, e.Buckets), planner.LacksReplicas) {
@@ -203,18 +203,16 @@ func rebalanceBegan(h *catalog.Healing, e cluster.RebalanceBegan, docs []store.B
 	}
 }
 
-// rebalanceEnded updates h after a rebalance that an operator started. If the rebalance superseded
-// a scheduled rebuild of replicas, but failed without touching some bucket, the rebuild is
-// reinstated.
+// rebalanceEnded updates h after a rebalance that an operator started. If the rebalance has failed
+// and left at least one bucket untouched, rebalanceEnded reinstates the rebuild of replicas that it
+// had superseded.
 //
-// isWhole means that the rebalance was meant to balance all buckets, and that all active members
-// are up. Completing such a rebalance resets the count of automatic failovers.
+// The boolean means that the rebalance covered all buckets, and that all active members are up.
 func rebalanceEnded(h *catalog.Healing, r *cluster.Report, replaced *catalog.PendingRebuild, isWhole bool) {
 	isRefused := r.Moves == 0 || slices.ContainsFunc(r.Buckets, func(b cluster.BucketReport) bool { return b.Moves == 0 })
 	if r.Outcome != cluster.Failed {
-		// The rebalance has just placed the actives of these buckets, so drop any stored plans to
-		// move actives back. [rebalanceBegan] dropped the older plans, but the rebalance itself
-		// stores a new one whenever it repairs a vbucket by promoting a replica.
+		// The rebalance has just placed the actives of these buckets where they belong. Drop any
+		// [catalog.Failback] that was stored while it ran, so that they aren't moved again.
 		endFailbacksIn(h, r.Buckets)
 	} else if replaced != nil && h.Rebuild == nil && isRefused {
 		h.Rebuild = replaced

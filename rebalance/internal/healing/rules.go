@@ -39,8 +39,8 @@ type facts struct {
 	// Marked are the members whose agents report a request to stop the engine. The package calls
 	// such a request a mark.
 	//
-	// Each of these members also has an entry in Nodes, Away or Out. That entry omits the request
-	// while the node is queued for permission to stop, because its engine keeps running until then.
+	// A request that is still queued for permission appears only here. The other lists show that
+	// member as running normally.
 	Marked []node
 	// Survey has the cluster's status and the state of the other managers and of etcd. It is only
 	// set while the leader has to decide whether a node can safely stop, and may be older than the

@@ -212,9 +212,9 @@ func (s *Service) Returns() (all []cluster.Return) {
 // [cluster.Status].Failbacks.
 func (s *Service) Failbacks() []string {
 	last := s.latestDecision()
-	// Before a planned stop, the manager stores a failback as a precaution, in case the node gives
-	// up its actives but isn't failed over. Don't report that one, either during the stop or while
-	// the node is failed over or being added back.
+	// A planned stop records a [catalog.Failback] as a precaution, but its actives can't move back
+	// yet. So return nothing during a stop, and omit nodes that are failed over or being added
+	// back.
 	if last.awaitsStop {
 		return nil
 	}

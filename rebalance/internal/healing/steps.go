@@ -124,8 +124,8 @@ func (s *Service) prepareReturn(ctx context.Context, next *step) (order rebalanc
 	return order, err
 }
 
-// leftBuckets returns the buckets that the node s.nodes[0] has left. For a [returnStep], it returns
-// only those that the node is about to rejoin.
+// leftBuckets returns the buckets that the node s.nodes[0] no longer serves, for example after a
+// failover. For a [returnStep], it returns only those that the node is about to serve again.
 func (f *facts) leftBuckets(s *step) []store.BucketDoc {
 	return slices.DeleteFunc(slices.Clone(f.Buckets), func(doc store.BucketDoc) bool {
 		if s.kind == returnStep {
@@ -152,9 +152,9 @@ func (s *Service) saveDiverged(ctx context.Context, next *step) error {
 	if err := s.interrupt(ctx, next); err != nil {
 		return err
 	}
-	// Two attempts to add the node back must never overlap, so don't return while the callback is
-	// still running. Exclusively would do just that if its context ended. Give it one that never
-	// ends, and pass the cancellation straight to the callback instead.
+	// Two attempts to add the node back must never overlap, so we must wait for the callback to
+	// finish. The method Exclusively returns early if its context ends, so give it a context that
+	// never ends, and cancel the callback directly.
 	attempt := ctx
 	return s.Orchestrator.Exclusively(context.WithoutCancel(ctx), func(ctx context.Context) error {
 		ctx, cancel := context.WithCancel(ctx)
@@ -190,9 +190,9 @@ func (s *Service) interrupt(ctx context.Context, next *step) error {
 		return s.Orchestrator.Yield(ctx)
 	}
 	name := next.nodes[0]
-	// Only stop a rebuild if the node's old copies hold at least half of the data to be copied.
-	// Otherwise the rebuild is faster, because it uses the disks of all surviving nodes. If several
-	// nodes are due back, each must hold an equal share of that half.
+	// Only interrupt the rebuild in favor of this node if its old copies hold at least half of the
+	// data to be copied. Otherwise the rebuild is faster, because it uses the disks of all
+	// surviving nodes. If several nodes are due back, the threshold is divided by their number.
 	hasData := s.Planner.ShareOfRebuild(ctx, f.leftBuckets(next), name) >= 0.5/float64(max(len(f.Returns), 1))
 	err = s.edit(ctx, func(h *catalog.Healing) {
 		if p := h.Return(name); h.Expects(name) {

@@ -30,9 +30,9 @@ type survey struct {
 	Err    error
 }
 
-// keepSurveying keeps the [survey] fresh while the manager has to decide whether a node can safely
-// stop. It normally starts a new one every second, but does so at once if the last one is too old
-// to base that decision on: see [stopProgress.changedAt].
+// keepSurveying refreshes the [survey] of the cluster's state while the manager has to decide
+// whether a node can safely stop. It does so every second, and also right after the node makes a
+// request or finishes a preparatory [step].
 func (p *process) keepSurveying(c *actors.Context, f *facts) {
 	if !slices.ContainsFunc(f.Marked, node.needsVerdict) {
 		p.survey = survey{}

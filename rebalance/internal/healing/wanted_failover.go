@@ -97,9 +97,9 @@ func recordWaiting(h *catalog.Healing, p plan, f *facts) {
 		case !slices.Contains(f.FailedOver, name):
 			h.SetReturn(next)
 		case f.Expects(name):
-			// An earlier attempt has already failed the node over, so its list may only shrink. In
-			// the buckets that the attempt didn't skip, the node's copies may be outdated, and must
-			// not be waited for.
+			// An earlier attempt has already failed the node over in some buckets, so its copies
+			// there may be outdated. Those buckets must not start waiting for the node, so never
+			// add to next.Without.
 			next.Without = lists.Intersect(next.Without, f.Return(name).Without)
 			h.SetReturn(next)
 		}

@@ -25,8 +25,9 @@ type Endpoint func(node string) (endpoint kv.Endpoint, ok bool)
 // errGone means that a node is no longer a member, or has another address.
 var errGone = errors.New("the node is gone")
 
-// Connector returns an [Options].Connect for KV nodes. The duration is the value of
-// [Options].Frozen, and the [IdleSince] function may be nil.
+// Connector returns a function that connects to KV nodes, for use as [Options].Connect. The
+// duration is how long a node may be silent before it counts as frozen, and should equal
+// [Options].Frozen. The [IdleSince] function may be nil.
 //
 // If a node accepts a connection but doesn't answer, the attempt keeps waiting, so that the
 // [Monitor] notices at once when the node recovers.

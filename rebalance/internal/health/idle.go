@@ -106,8 +106,8 @@ func (u *usageReader) due(buckets []string) (due, idle []string) {
 	}
 	slices.SortFunc(idle, func(a, b string) int { return cmp.Compare(u.last[a].number, u.last[b].number) })
 	refreshed := min(1, len(idle))
-	// Read the busy buckets last. Any request that arrives between a bucket's reading and the final
-	// one looks like a request to an idle bucket, and causes needless readings.
+	// Read the busy buckets last, so that their request counts are as fresh as the engine's total.
+	// Any surplus in the total is attributed to the idle buckets, which then have to be read too.
 	return slices.Concat(idle[:refreshed], due), idle[refreshed:]
 }
 

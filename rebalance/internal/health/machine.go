@@ -453,8 +453,8 @@ func (m *machine) updateState(n *node, now time.Time) []effect {
 }
 
 // silentSince returns when a node became unresponsive. That is normally when it last sent
-// something. But if the node then went unchecked for a long time, its silence only counts from the
-// first unanswered check.
+// something. But if the monitor asked nothing for a long time after that, the silence only counts
+// from the first unanswered check, since the node had no reason to send anything.
 func (m *machine) silentSince(n *node) time.Time {
 	if n.heard.After(n.asked.Add(-2 * m.interval)) {
 		return n.heard

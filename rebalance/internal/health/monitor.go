@@ -415,8 +415,8 @@ func (p *process) inspect(c *actors.Context, e inspect) {
 
 // formerUsage returns the usage of the buckets that a failed-over node still has.
 //
-// It clears their memory limit, because a node that counts as out of memory isn't added back. Such
-// a node would be stuck: only the rebalance that adds it back can free its memory.
+// The result omits the memory limits, so that the node never counts as out of memory. Otherwise it
+// wouldn't be added back, although only adding it back can free its memory.
 func formerUsage(ctx context.Context, connection Connection, buckets []string) (map[string]Usage, error) {
 	unready, err := connection.Unready(ctx, buckets)
 	if err != nil {

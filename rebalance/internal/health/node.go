@@ -39,9 +39,9 @@ type Node struct {
 	// unserved is a space-separated list of the buckets that a starting node lacks or is still
 	// loading.
 	unserved string
-	// DiskWasFull means that the node's disk writes were failing when last observed. Only buckets
-	// report such failures, so if the node loses all its buckets, the flag stays set until an agent
-	// measures the disk.
+	// DiskWasFull means that the node's disk writes were failing when last observed. On a node
+	// without buckets there are no writes to observe, so the flag stays set until an agent measures
+	// the disk.
 	DiskWasFull bool
 	// Refuses is the reason why a bucket can't admit clients until it is reloaded, or "".
 	Refuses string

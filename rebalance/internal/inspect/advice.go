@@ -218,7 +218,7 @@ func neededFor(e *cluster.UnsafeFailover, docs []store.BucketDoc) (nodes []strin
 // adviceForMissingCopies returns how to bring back failed-over nodes and missing replicas. It
 // assumes that no bucket is waiting for an active member that is down.
 //
-// The boolean means that some vbuckets need an operator's decision before a rebalance. The function
+// The boolean means that some vbuckets need an operator's decision before a rebalance. The callback
 // reports whether a node's unfinished failover can safely be completed.
 func adviceForMissingCopies(
 	docs []store.BucketDoc, members []cluster.Member, statuses []cluster.NodeStatus, held bool, safe func(node string) bool,
@@ -346,8 +346,7 @@ func (in *Inspector) plans(ctx context.Context, docs []store.BucketDoc, returns 
 }
 
 // adviceForStoppedFailover returns advice on how to continue an operator's graceful failover that
-// was interrupted. The manager interrupts one when another node is about to stop, and needs to move
-// its own actives away first.
+// was interrupted, for example to make way for another node's planned stop.
 func (in *Inspector) adviceForStoppedFailover(ctx context.Context, returns []cluster.Return) ([]cluster.Remedy, error) {
 	l := in.Members.Latest().Healing.Leaving
 	nodes := lists.Intersect(l.Nodes, settings.NamesOf(in.Members.Active()))

@@ -27,9 +27,9 @@ func (in *Inspector) offerRebuild(ctx context.Context, docs []store.BucketDoc, w
 		helps := func(chain vbmap.Chain) bool {
 			return !insync.Durable(chain) && insync.Majority(len(survivors), len(chain))
 		}
-		// The advice only matters if a new node has been or may be added, because a rebalance would
-		// then build the replicas there. If a failed-over node has been added back, reusing its
-		// copies is faster than a rebuild.
+		// Only advise rebuilding first if a rebalance would have to fill a new node, which has been
+		// or may yet be added. If a failed-over node has been added back, reusing its copies is
+		// faster.
 		replacing := len(in.Members.FailedOver()) > 0 || len(lists.Exclude(active, survivors...)) > 0
 		if replacing && slices.ContainsFunc(doc.Map, helps) && !in.Orchestrator.HasAddedBack(ctx, doc) {
 			return slices.Insert(ways, i, cluster.Remedy(advice.RebuildFirst()))

@@ -128,11 +128,11 @@ func (in *Inspector) ReadStatus(ctx context.Context, withForecast bool) (cluster
 			return slices.Contains(plans.awaited, n.Node) && !badDisk(n)
 		})
 		status.Advice = adviceForMissingCopies(docs, status.Members, available, held, func(node string) bool {
-			// Report whether it is safe to advise failing the node over.
+			// The node is only partly failed over. Report whether it is safe to advise finishing
+			// that failover.
 			//
-			// If some nodes didn't answer the janitor's last run, the manager's knowledge of their
-			// copies is out of date, and a failover may be refused. Adding the node back still
-			// works, so prefer that if it is possible.
+			// If some nodes didn't answer the janitor's last run, the failover may be refused, so
+			// prefer adding the node back where possible.
 			canReturn := func(n cluster.NodeStatus) bool { return n.Node == node && n.State == cluster.NodeUp && !badDisk(n) }
 			if waited && slices.ContainsFunc(available, canReturn) {
 				return false

@@ -308,9 +308,9 @@ func (t *Tracker) nextGap(p *poll, c member, chain vbmap.Chain) (gap Gap, behind
 	case p.successorForgot(c):
 		return Gap{Forgot: true, Excluded: gap.Excluded}, true
 	case restart != intact:
-		// The copy may have lost writes in a restart. The suspicion is provisional if the answers
-		// of the other copies could still disprove it, and if the restart is the only reason for
-		// it.
+		// The copy may have lost writes in a restart. Set Undecided if there is no other reason to
+		// think so, and the other copies could still disprove it. A later poll can then lift the
+		// suspicion.
 		waits := restart == undecided && (!behind || gap.Undecided || (!gap.Forgot && c.Node != c.active))
 		return Gap{Since: since, Forgot: true, Undecided: waits, Excluded: gap.Excluded}, true
 	case gap.Undecided && p.hasAnswered(c.Node):
@@ -331,7 +331,8 @@ func (t *Tracker) hasCaughtUp(p *poll, c member) bool {
 	has := p.copy(c.VB, c.Node).Complete
 	goal, hasGoal := t.goals[c.Key]
 	// After a restart, the replica must not count as in sync until the manager has checked it and
-	// readmitted clients. An agent of release 0.6 resumes replication before then.
+	// readmitted clients. Seqnos alone don't show that, because an agent of release 0.6 resumes
+	// replication before the check.
 	return p.Answers[c.Node].Admits && (has >= p.copy(c.VB, c.active).HighSeqno || (hasGoal && has >= goal))
 }
 

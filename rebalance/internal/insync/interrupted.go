@@ -19,11 +19,11 @@ import (
 // ended them, such as a restart of the node's agent. The zero value means that no recovery is
 // pending.
 type interruption struct {
-	// at is when the node's incoming streams may have ended. An earlier poll can't show that they
-	// have been reopened.
+	// at is the time of the event, such as an agent's restart, that may have ended the streams.
+	// Only a later poll can show that they are open again.
 	at time.Time
 	// streams maps each vbucket to the producer of its live stream into the node. It is nil until
-	// the node has answered a poll that was sent after its streams may have ended.
+	// the node has answered a poll that was sent after the interruption.
 	streams map[uint16]string
 }
 

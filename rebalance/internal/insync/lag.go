@@ -29,13 +29,12 @@ const (
 	// It is longer than the time between two NOOPs on a working link, so an idle link doesn't look
 	// as if it hung.
 	maxLag = 3 * time.Second
-	// maxProofAge is how far behind a replica may be when its active is lost, and still count as in
-	// sync. The time of the loss is only known to within a second, so a failover loses at most
-	// maxProofAge + 1 s = 5 s of non-durable writes.
+	// maxProofAge is how long a replica may have trailed its active when the active is lost, and
+	// still count as in sync. Progress is only sampled by polls, and a healthy replica may be one
+	// sample behind, so the limit is two poll intervals.
 	//
-	// A replica's progress is measured against the seqnos that polls saw on its active. Even a
-	// healthy replica may not have reached the latest of these yet, so the limit is two poll
-	// intervals.
+	// The time of the loss is only known to within a second, so a failover loses at most
+	// maxProofAge + 1 s = 5 s of non-durable writes.
 	maxProofAge = 2 * WatchInterval
 	// snapshotSpacing is the minimum interval between the poll results that the tracker retains for
 	// a node. It limits their number when polls follow each other closely.
@@ -85,8 +84,8 @@ func (t *Tracker) takeSnapshots(p *poll) {
 	}
 }
 
-// WasEmpty reports whether a poll found an active empty during its last [maxProofAge] of serving
-// clients. If so, the active can only have had documents from those few seconds.
+// WasEmpty reports whether an active copy was still empty shortly before it last served clients. If
+// so, it can only hold a few seconds of writes: see [maxProofAge].
 func (t *Tracker) WasEmpty(vb uint16, active string) bool {
 	n := t.node(active)
 	return slices.ContainsFunc(n.snapshots, func(s snapshot) bool {
@@ -166,8 +165,8 @@ func (t *Tracker) noteSilence(p *poll) (changed bool) {
 // silence returns how long a node has heard nothing from a producer, according to the node's reply
 // to a poll.
 func silence(answer workercmd.Copies, producer string) time.Duration {
-	// Older agents only report Heard, which is rounded up to whole minutes. Use the shortest time
-	// that fits.
+	// Older agents only report the silence in Heard, which is rounded up to whole minutes. Subtract
+	// a minute to get a lower bound.
 	return max(answer.Silent[producer], answer.Heard[producer]-time.Minute)
 }
 
@@ -208,9 +207,9 @@ func (t *Tracker) isLagging(p *poll, c member) bool {
 		// takeover transfers every change, so the copy lacks nothing.
 		return false
 	case p.hasAnswered(c.active) && t.inSync(Key{c.VB, c.active}) && (!p.hasAnswered(c.Node) || active.HighSeqno <= replica.Complete):
-		// The active has restarted without losing anything, so its seqno shows what the replica
-		// should have. If the replica has answered, it has reached that seqno. If not, a later poll
-		// can compare the two.
+		// The active has restarted without losing anything, so the replica can be compared with it
+		// directly. The replica has either caught up, or hasn't answered and is left to a later
+		// poll.
 		return false
 	}
 	lost, judged := t.lostAt(p.At, c)
@@ -242,8 +241,8 @@ func (t *Tracker) provedUntil(p *poll, c member) time.Time {
 	return until
 }
 
-// lostAt returns when a replica's active stopped serving clients. The second result is true if any
-// lag of the replica is already on record, so that the caller needn't check for it.
+// lostAt returns when a replica's active stopped serving clients, so that the caller can check how
+// far behind the replica was at that time. The second result is true if that check is unnecessary.
 func (t *Tracker) lostAt(now time.Time, c member) (at time.Time, judged bool) {
 	if serving := t.node(c.active).serving; !serving.IsZero() {
 		return earlier(serving, now), false
@@ -257,11 +256,11 @@ func (t *Tracker) lostAt(now time.Time, c member) (at time.Time, judged bool) {
 			at, witnessed = later(at, heard), witnessed || l.consumer != c.Node
 		}
 	}
-	// If the previous manager saw the active go down for good while the replica was up, that
-	// manager has already checked the replica for lag.
+	// If the active went down under the previous manager while the replica was up, that manager
+	// will have recorded any lag, so don't check again.
 	judged = t.node(c.active).goneAtHandover && !t.node(c.Node).goneAtHandover && at.Sub(t.handover) <= maxLag
-	// An active that has refused to enable client traffic has taken no writes for a live replica to
-	// miss.
+	// An active that has refused to enable client traffic has taken no writes since, so a
+	// responsive replica can't have fallen behind.
 	judged = judged || (t.isShutSinceRefusal(c.active) && !t.silent[c.Node])
 	if !witnessed {
 		at = now

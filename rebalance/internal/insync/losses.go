@@ -48,10 +48,11 @@ func (t *Tracker) Lacks(vb uint16, chain vbmap.Chain, survivors []string) *clust
 	return loss
 }
 
-// otherVoters counts the copies that could take a durable write with them in a failover. These are
-// the copies from [Tracker.voters] that are not among the survivors, or that may have lost data.
+// otherVoters counts the copies whose acknowledgements of durable writes can't be relied on after a
+// failover. These are the copies from [Tracker.voters] that don't survive, or that may have lost
+// data.
 //
-// It also returns the list of former chain members from [Tracker.voters], unchanged.
+// It also returns the former chain members from [Tracker.voters], unchanged.
 func (t *Tracker) otherVoters(vb uint16, chain vbmap.Chain, survivors []string) (count int, departed []string) {
 	count, departed = t.voters(vb, chain)
 	for _, node := range survivors {
@@ -67,8 +68,8 @@ func (t *Tracker) otherVoters(vb uint16, chain vbmap.Chain, survivors []string) 
 // ahead of them.
 func (t *Tracker) ReplicasSuffice(vb uint16, chain vbmap.Chain) bool {
 	others, departed := t.otherVoters(vb, chain, chain.Replicas())
-	// If every majority includes an intact replica, and no former member of the chain counts
-	// towards it, the replicas have every durable write between them.
+	// The replicas have every durable write between them if no write can have reached a majority
+	// without one of them. That can't be assumed while the topology may name former chain members.
 	onlyBehind := len(departed) == 0 && Durable(chain) && !Majority(others, len(chain))
 	return onlyBehind || t.Lacks(vb, chain, chain.Replicas()) == nil
 }
@@ -83,8 +84,9 @@ func (t *Tracker) WithoutNodes(nodes []string, chains vbmap.Map, up func(node st
 		}
 		var loss *cluster.PossibleLoss
 		activeStays := survivors[0] == chain.Active() && t.inSync(Key{vb, chain.Active()})
-		// A survivor that is down may have the changes that the others lack. So don't report those
-		// changes as lost, unless that survivor was out of the topology.
+		// Don't report a loss while a survivor is down, because it may have the missing changes. A
+		// survivor outside the durability topology is no reason to wait, since no durable write
+		// depends on it.
 		if !activeStays && all(survivors, func(node string) bool { return up(node) || t.gaps[Key{vb, node}].Excluded }) {
 			candidates := lists.Keep(survivors, up)
 			if len(candidates) == 0 {
@@ -136,19 +138,17 @@ func (t *Tracker) Decided(
 	t.noteUnwatchedBuild(vb, before, after, answers[active.Node].Copies[vb].HighSeqno)
 	if !t.inSync(active) {
 		t.closeGap(active)
-		// Leaving a replica out of the topology was safe because the in-sync copies had all of its
-		// durable writes. The new active wasn't one of those copies, so later failovers must take
-		// such replicas into account again.
+		// Failovers ignore replicas outside the topology, on the assumption that the active has all
+		// their durable writes. The new active was out of sync and may not, so stop ignoring those
+		// replicas.
 		t.Reinstate(vb, [][]string{after})
 	}
 	t.inherit(vb, before.Active(), answers[active.Node])
 	t.Rechained(vb, before, after)
-	// If the chain changes, mark each replica that is behind the new active as out of sync. Such a
-	// replica may lack durable writes that reached a majority with the help of a former chain
-	// member.
+	// If the chain changes, mark each replica that is behind the new active as out of sync. It may
+	// lack durable writes that a former chain member acknowledged.
 	//
-	// The mark is for the benefit of older releases, which may manage the bucket next, and don't
-	// track former members.
+	// This release tracks former members instead, but an older release may manage the bucket next.
 	for _, node := range after.Replicas() {
 		if !before.Equal(after) && t.inSync(Key{vb, node}) && answers[node].Copies[vb].Complete < answers[active.Node].Copies[vb].Complete {
 			t.setGap(Key{vb, node}, Gap{Since: earlier(t.inSyncUntil(before.Active()), t.inSyncUntil(node))})
@@ -186,17 +186,16 @@ func (t *Tracker) Endangered(vb uint16, chain vbmap.Chain, survivors []string) *
 		return nil
 	}
 	if current := t.node(chain.Active()).lastAdmitting.Copies[vb].Topology; len(current) > 0 && !Durable(current...) {
-		// The engine aborts pending durable writes when a change of topology takes the majority
-		// away. The active's current topology already lacks a majority, so the failover can't
-		// trigger that.
+		// The inherited writes are only at risk at the moment when the topology loses its majority.
+		// It has none already, so this failover can't lose them.
 		return nil
 	}
 	return &cluster.PossibleLoss{Since: later(inheritance.Since, cluster.Unwatched)}
 }
 
-// inherit records an [inheritance] for a promoted or restarted active, so that [Tracker.Endangered]
-// can protect the active's uncommitted durable writes from a further failover. The reply must be
-// from the new active's node.
+// inherit records which durable writes are still uncommitted on a promoted or restarted active, so
+// that [Tracker.Endangered] can protect them from a further failover. The last argument is the
+// latest poll result from the active's node.
 func (t *Tracker) inherit(vb uint16, predecessor string, answer workercmd.Copies) {
 	active := answer.Copies[vb]
 	if (answer.Admits && active.State == mcbp.VBucketActive) || active.LastDurable() == 0 {
@@ -232,9 +231,9 @@ func (t *Tracker) forgetRecommitted(p *poll, vb uint16, chain vbmap.Chain) {
 // hasConfirmed reports whether a replica has confirmed all durable writes up to the given seqno,
 // which must not exceed its active's prepared seqno.
 func hasConfirmed(replica workercmd.Copy, seqno uint64) bool {
-	// Complete snapshots on disk are proof too. After a backfill, the active's prepared seqno is
-	// the end of that backfill, even if there is no durable write there. The replica's prepared
-	// seqno then stays lower until the next durable write.
+	// A replica has also confirmed the writes if it has persisted a complete snapshot that includes
+	// them. Its prepared seqno alone may never get that high, because a backfill can raise the
+	// active's prepared seqno past the last durable write.
 	return replica.HighPrepared >= seqno || (replica.Complete >= seqno && replica.Persisted >= replica.Complete)
 }
 
@@ -368,8 +367,8 @@ func (t *Tracker) Distrust(now time.Time, doc store.BucketDoc) {
 
 // reportableLosses returns the recorded losses that haven't expired.
 //
-// It omits the vbuckets that are about to be recreated empty, but have no active yet.
-// [Tracker.Recreating] records their loss before it happens.
+// [Tracker.Recreating] records a loss in advance, before a vbucket is recreated empty. Such a
+// vbucket is omitted until it has an active, because its loss hasn't happened yet.
 func (t *Tracker) reportableLosses(now time.Time, chains vbmap.Map) []cluster.PossibleLoss {
 	losses := cloneLosses(t.losses)
 	for i, loss := range losses {
