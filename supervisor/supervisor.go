@@ -305,9 +305,9 @@ func stopAndWait(c *actors.Context, pid *actors.PID, how Shutdown) {
 		}
 	}
 	c.Exit(pid, actors.Killed)
-	// Wait for the child to die, which normally happens at once. But a dead process can't send
-	// signals, so the child survives if the supervisor has just been killed. Stop waiting in that
-	// case too.
+	// Wait for the kill signal to take effect. The supervisor may itself have just been killed,
+	// although its goroutine is still running. The signal is then never sent, so don't wait for
+	// ever.
 	select {
 	case <-pid.Done():
 	case <-c.Ctx().Done():

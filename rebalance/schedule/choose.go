@@ -38,9 +38,9 @@ func (s *Schedule) NextFew(most int) []Move {
 			s.queue.pop()
 			continue
 		}
-		// Only the best move needs a new score, because starting a move never raises the score of
-		// another. It can raise candidate.compaction, but then lowers candidate.idle, which ranks
-		// higher.
+		// Only the best move needs a new score, because starting a move never improves the overall
+		// score of another. Scores are compared field by field, and any gain in
+		// candidate.compaction comes with a loss in the earlier field candidate.idle.
 		score := s.score(top.group)
 		if score != top {
 			s.queue.replace(score)
@@ -174,9 +174,8 @@ type candidate struct {
 	// idle favours moves between idle nodes. Each backfill that is already running on this move's
 	// source or destination nodes lowers the score by 1.
 	idle int
-	// compaction favours moves that complete a node's batch of takeovers, after which the node can
-	// be compacted. The score is higher the closer the old and new active are to the end of their
-	// batches. It is 0 if the active doesn't change.
+	// compaction favours moves whose old and new active are nearly due for compaction: see
+	// [Limits].MovesPerCompaction. It is 0 if the active doesn't change.
 	compaction int
 	// vb breaks ties.
 	vb    int

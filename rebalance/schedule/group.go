@@ -97,14 +97,14 @@ type partner struct {
 	groups []member
 }
 
-// member refers to a [group] of moves from a [partner]. It repeats some of the group's node
-// numbers, so that [Schedule.collect] can skip a group with a busy node without loading the group
-// from memory.
+// member is an element of [partner].groups, and identifies one [group] of moves. It repeats some of
+// the group's node numbers, so that [Schedule.collect] can check for busy nodes without loading the
+// group from memory.
 type member struct {
 	group int32
-	// others lists the nodes that the moves need for their backfill, apart from the two that the
-	// enclosing [partner] stands for. Unused elements are -1 (the constant nobody). Three elements
-	// are enough for chains of up to four nodes.
+	// others lists the group's backfill nodes, except for the node that owns the index and
+	// [partner].number. Unused elements are -1 (the constant nobody). Three elements are enough for
+	// chains of up to four nodes.
 	others [3]int32
 }
 
@@ -115,8 +115,8 @@ const nobody = -1
 func (s *Schedule) introduce(index int) {
 	g := &s.groups[index]
 	for i, number := range g.backfill {
-		// Choose the second node for the [partner]: the old active, or for the old active itself,
-		// the next node in g.backfill.
+		// Each node indexes the moves by the old active. The old active itself indexes them by the
+		// next node in g.backfill.
 		other := g.from
 		if i == 0 {
 			other = nobody

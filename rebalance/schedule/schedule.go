@@ -29,11 +29,11 @@ type Limits struct {
 	//   - If the moves only reorder chains, and so copy no data, it runs up to 6 on each node.
 	BackfillsPerNode int
 	// MovesPerNode is the most moves in flight that may have the same node as their old or new
-	// active. If it is 0, a [Schedule] on its own allows 64. The rebalance package allows 512,
-	// because most moves in flight are only waiting for disks.
+	// active. The default is 64 for a [Schedule] on its own. It is 512 in the rebalance package,
+	// where most moves in flight are only waiting for disks.
 	//
-	// If BackfillsPerNode is 0 too, that package rebuilds the replicas of nearly empty vbuckets in
-	// batches of up to 512 per node.
+	// If you leave both this and BackfillsPerNode at 0, the rebalance package rebuilds the replicas
+	// of nearly empty vbuckets in batches of up to 512 per node.
 	MovesPerNode int
 	// MovesPerCompaction is how many moves of actives a node may take part in before it has to be
 	// compacted: see [Schedule.Compactions]. Such compactions are only needed if the nodes have
@@ -118,8 +118,8 @@ type node struct {
 	// A move counts for both its old and its new active. So if it only changes replicas, it counts
 	// twice for the same node.
 	initial, remaining int
-	// partners lists the waiting moves that need this node for their backfill. Moves in the same
-	// element also have another node in common: see [partner].
+	// partners indexes the waiting moves that need this node for their backfill. The key is a
+	// second node that they need, so that they can be skipped together while that node is busy.
 	partners []partner
 	// places maps a node number to the position of that node's entry in the partners slice. It is
 	// only used while [New] builds the schedule.
@@ -127,9 +127,9 @@ type node struct {
 	fresh  bool
 }
 
-// flight describes a move that has started. Its nodes are normally found through the move's
-// [group]. If the vbucket had no active, flight.group is noGroup, and flight.to identifies the new
-// active.
+// flight describes a move that is in progress. Normally flight.group is the index of a [group],
+// which lists the move's nodes. If the vbucket had no active, flight.group is noGroup, and
+// flight.to identifies the new active.
 type flight struct {
 	group, to   int
 	backfilling bool

@@ -50,8 +50,8 @@ type Erasure struct {
 	// rewrite the record.
 	Serving []string  `json:"serving,omitempty"`
 	Flushed time.Time `json:"flushed,omitzero"`
-	// Dropped is only set if the erasure has been cancelled, for example by [Restore]. It is when a
-	// manager logged the cancellation, or zero if none has done so yet.
+	// Dropped is the time at which a manager logged that the erasure had been cancelled, for
+	// example by [Restore]. It is zero until then.
 	Dropped time.Time `json:"dropped,omitzero"`
 }
 

@@ -10,9 +10,9 @@ import (
 // The schema versions of a whole store. Using a feature raises the version, which locks out
 // programs that would mishandle the feature.
 const (
-	// renewedFormat is the schema version after [Restore] or [Buckets.Renew]. Both raise the first
-	// part of every map's [Version]. Older programs don't know that part, so their maps would have
-	// lower versions than those that the nodes already have.
+	// renewedFormat is the schema version after [Restore] or [Buckets.Renew], which raise
+	// [Version].Generation. It locks out older programs, which would publish maps without a
+	// generation. The nodes would consider those maps outdated.
 	renewedFormat = 2
 	// erasuresFormat is the schema version from the first [Erasure] onwards. It locks out older
 	// programs, which would never finish a bucket's flush or deletion on the nodes that missed it.
@@ -26,7 +26,7 @@ const (
 	// drop the count of automatic failovers.
 	autoFailoverFormat = 5
 	// fullEvictionFormat is the schema version once any bucket has used full eviction. It locks out
-	// older programs, which would give the bucket value eviction on an engine that restarts.
+	// older programs, which would switch a restarted engine back to value-only eviction.
 	fullEvictionFormat = autoFailoverFormat
 	// bucketKindsFormat is the schema version of a store that has had an ephemeral or Magma bucket.
 	// Older programs would create a Couchstore bucket on engines that restart.

@@ -8,9 +8,9 @@ import (
 const (
 	// termKey holds the last leadership term that [Buckets.NextTerm] has allocated.
 	//
-	// An older copy of the store may allocate a lower term than the agents have seen. After
-	// [Restore], that does no harm, because the terms of a restored store outrank the earlier ones.
-	// Otherwise the manager stops as soon as an agent reports a later term.
+	// An older copy of the store may allocate a lower term than the agents have seen, and its
+	// manager then stops. [Restore] prevents that by raising the store's generation, which is
+	// compared before the term.
 	termKey = "term"
 	// replacedKey holds a [Replaced] record, which says that another manager has taken over the
 	// agents. The record keeps this store's manager from taking them back after a restart.
@@ -56,9 +56,9 @@ func (b *Buckets) NoteReplaced(ctx context.Context, r Replaced) error {
 	}
 }
 
-// Replaced returns the record that [Buckets.NoteReplaced] has saved when another manager took over
-// the agents, or nil if there is none. The record applies to one leadership term, so the result is
-// also nil after [Buckets.NextTerm], [Buckets.Renew] or [Restore].
+// Replaced returns the record that another manager has taken over the agents, or nil if
+// [Buckets.NoteReplaced] has saved none. The record applies to one leadership term, so the result
+// is also nil after [Buckets.NextTerm], [Buckets.Renew] or [Restore].
 func (b *Buckets) Replaced(ctx context.Context) (*Replaced, error) {
 	var r Replaced
 	if revision, err := readJSON(ctx, b.store, replacedKey, &r); err != nil || revision == 0 {

@@ -91,8 +91,8 @@ func (p *plan) activeNodes() [][]int {
 // each node its fair share of the actives, rounded down or up. The nodes must be the network's
 // first vertices.
 //
-// Each server group gets its fair share too, through a vertex of its own: group g has the vertex
-// groups+g. That matters because a group's actives have their replicas in the other groups.
+// Each server group gets its fair share too, because a group with too many actives would overload
+// the others with replicas. The last argument is the number of the first group's vertex.
 func (p *plan) demandActives(f *flow, sink, groups int) {
 	for node, share := range p.activeShare {
 		to := sink

@@ -45,9 +45,9 @@ func (p *plan) grade() grade {
 	return grade{sameGroup, p.imbalance(), weighed, whole, p.unevenSizes()}
 }
 
-// visibleGrade is like [plan.grade], but measures the balance of replicas as a user would see it.
-// It counts how many replicas each node has beyond its fair share, and takes the largest difference
-// between two nodes of the same server group.
+// visibleGrade is like [plan.grade], but rates the balance of replicas by the worst case instead of
+// a sum of squares. It takes the largest difference between two nodes of the same server group,
+// relative to their fair shares.
 //
 // A difference of 1 counts as perfect, because it is unavoidable if the replicas don't divide
 // evenly.
@@ -181,7 +181,8 @@ func (p *plan) noDearerThan(other *plan) bool {
 	}
 	even := a[gradeEven] <= b[gradeEven] || p.evenEnough()
 	// If nodes have old copies to reuse, prefer the plan that builds fewer copies from scratch.
-	// Less even replicas are acceptable for that, as long as another rebalance wouldn't move them.
+	// That plan may spread the replicas less evenly, but not so unevenly that the next rebalance
+	// would move them again.
 	if len(p.params.OldCopies) > 0 && a[gradeWhole] != b[gradeWhole] {
 		return a[gradeWhole] < b[gradeWhole] && (even || p.isFinal())
 	}
@@ -202,8 +203,8 @@ func (p *plan) isFinal() bool {
 // countRoundedUp counts the nodes that gain actives under the plan, and end up with more than their
 // fair share rounded down.
 //
-// Each such node may cost one change of an active that another plan avoids by rounding up
-// elsewhere. [plan.noDearerThan] tolerates those changes when it compares two plans.
+// Another plan might leave those extra actives where they are. So [plan.noDearerThan] tolerates one
+// more change of active for each such node.
 func (p *plan) countRoundedUp() int {
 	now, then := make([]int, len(p.nodes)), make([]int, len(p.nodes))
 	for vb, active := range p.active {

@@ -192,10 +192,10 @@ func (p *plan) pairGroups(then map[string]string) map[string]int {
 	return paired
 }
 
-// These are the costs by which [plan.assign] matches new nodes to the departed nodes of an earlier
-// map. For each vbucket that the new node would inherit, pairActive is charged if the active
-// changes, and pairToBuild if a copy has to be built. The values are far apart, so that they act as
-// strict priorities.
+// These are the costs by which [plan.assign] picks a new node to take over the vbuckets of a
+// departed one. For each vbucket, pairToBuild is charged if a copy has to be built, and pairActive
+// if the active changes. The values are far apart, so that a larger cost always outweighs the
+// smaller ones.
 const (
 	pairActive = 1
 	// pairWhole is an extra cost for a copy that must be built from scratch, because the node has

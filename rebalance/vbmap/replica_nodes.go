@@ -95,9 +95,9 @@ func (p *plan) uses(byActive, copies [][]int) []map[int]int {
 	return uses
 }
 
-// supply estimates how many of activeNode's vbuckets would get a replica on replicaNode. It assumes
-// that activeNode spreads its replicas evenly, unless replicaNode already has more copies than
-// that.
+// supply estimates how many of activeNode's vbuckets would get a replica on replicaNode. The
+// estimate is an even share of those replicas, or the number of copies that replicaNode already
+// has, whichever is larger.
 func (r *relation) supply(activeNode, replicaNode int) int {
 	return max(r.uses[activeNode][replicaNode], r.even[activeNode])
 }
@@ -116,9 +116,9 @@ func (r *relation) replace(activeNode, place, replicaNode int) {
 	r.add(activeNode, replicaNode)
 }
 
-// keep makes the first entries in r.replicaNodes, which lists the nodes that each node may
-// replicate to. To save copying, it picks the nodes that already have the most copies of the
-// vbuckets in question. It leaves room for nodes from other server groups.
+// keep begins the choice of each node's replication targets. It picks the nodes that already have
+// the most copies of that node's active vbuckets, which saves copying. The number of targets is
+// limited, so keep leaves enough places free for other server groups.
 func (r *relation) keep() {
 	for activeNode, uses := range r.uses {
 		useful := make([]int, 0, len(uses))
@@ -136,8 +136,8 @@ func (r *relation) keep() {
 	}
 }
 
-// groupsMissing returns how many more nodes from other server groups activeNode would have to
-// replicate to, besides its current targets and the given node, to keep each vbucket's copies
+// groupsMissing supposes that activeNode gains the given replication target. It returns how many
+// more targets in other server groups activeNode would still need to keep each vbucket's copies
 // apart.
 func (r *relation) groupsMissing(activeNode, next int) int {
 	if r.groups == 1 {
@@ -164,9 +164,8 @@ func (r *relation) admit() {
 	}
 }
 
-// makeRoom adds the given node to another node's list of replication targets. The list has a
-// limited length, so the node replaces the entry that [relation.dispensable] picks. makeRoom
-// returns false if there is no such entry.
+// makeRoom gets the given node more replicas, by substituting it for one of the replication targets
+// already chosen. It returns false if [relation.dispensable] finds no target to replace.
 func (r *relation) makeRoom(node int) bool {
 	activeNode, place := r.dispensable(node)
 	if activeNode >= 0 {
@@ -175,11 +174,11 @@ func (r *relation) makeRoom(node int) bool {
 	return activeNode >= 0
 }
 
-// dispensable picks an entry of r.replicaNodes for the given node to replace, and returns the
-// entry's two indexes. The first is -1 if no entry is suitable.
+// dispensable picks a replication target that can give up its place to the given node. The target
+// is r.replicaNodes[activeNode][place], or activeNode is -1 if there is none.
 //
-// The replaced node will get fewer replicas, so dispensable picks the one that would remain
-// furthest above its fair share. Ties go to the choice that discards the fewest existing copies.
+// It prefers the target that would still be furthest above its fair share of replicas. Ties go to
+// the choice that discards the fewest existing copies.
 func (r *relation) dispensable(node int) (activeNode, place int) {
 	activeNode = -1
 	most, least := r.surplus[node], 0

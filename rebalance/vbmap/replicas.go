@@ -184,8 +184,8 @@ func (n *replicaNet) offer(vb int) {
 // gateway returns the vertex of the [flow] network through which a vbucket's replicas reach one
 // server group. It creates the vertex on first use.
 //
-// The edges into that vertex keep the vbucket's copies apart. They charge for every replica that
-// joins another copy in the group, including the active.
+// The edges into the vertex add a cost for each replica that shares the group with the active or
+// with another replica.
 func (n *replicaNet) gateway(here int, gateways map[int]int, group, home int) int {
 	gateway, ok := gateways[group]
 	if ok {

@@ -9,9 +9,8 @@ import (
 // actives. Each cost is far larger than the one before, so they act as strict priorities: the
 // solver never accepts a larger cost in order to save several smaller ones.
 const (
-	// seatBusy breaks ties in favour of moves that involve fewer nodes. If a move builds a new copy
-	// and also changes the active, one node can do both. seatBusy is the cost of promoting a
-	// replica on another node instead.
+	// seatBusy breaks ties in favour of moves that involve fewer nodes. It is the cost of promoting
+	// an existing replica, when the move builds a new copy that could become the active instead.
 	seatBusy = 1
 	// seatWhole is an extra cost for a copy that must be built from scratch, because the node has
 	// no outdated data of the vbucket. It comes on top of seatToBuild.
@@ -55,9 +54,8 @@ type row struct {
 	// These are the first vertex numbers of two ranges. The vertex of node n is r.node+n. The hub
 	// vertex of server group g is r.hub+g.
 	node, hub int
-	// entry[n] identifies the edge from a server group's hub to node n: see [seats]. The flow on
-	// that edge is the number of copies that the node gets out of those assigned to its group as a
-	// whole.
+	// entry[n] identifies the edge that leads to node n from its server group's shared vertex (see
+	// [seats]). Its flow is the number of copies that reach the node by that route.
 	entry []int
 	// offers[vb] lists the places where a copy of the vbucket could go, each with the edge whose
 	// flow shows whether it did.
@@ -130,9 +128,9 @@ func (s *seats) offer(r *row, vb, from, group, most int, cost func(node int) int
 		}
 		return
 	}
-	// For a single copy, only the nodes with data of vb need their own edges. The others all cost
-	// the same, and share the edge to the group's hub: see [seats]. That wouldn't work for several
-	// copies, because the hub could pass two of them to the same node.
+	// The group gets at most one copy of vb, so the nodes without its data can share one edge of
+	// the flow network: see [seats]. With several copies, the shared edge could lead two of them to
+	// the same node.
 	for _, some := range [2][]int{s.held[vb], s.left[vb]} {
 		for _, node := range some {
 			if s.group[node] == group {

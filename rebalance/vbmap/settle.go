@@ -23,8 +23,8 @@ func (p *plan) settle() {
 // replan builds the plan a second time. If the new plan is better, replan adopts it and returns
 // true.
 //
-// The first pass has already chosen the nodes to which each node replicates. So the second pass can
-// pick actives that are able to keep the existing copies as their replicas.
+// Each node may only replicate to a limited set of nodes. The second pass knows those sets from the
+// first, so it can pick actives that may replicate to the existing copies.
 func (p *plan) replan() bool {
 	if p.params.Current == nil || p.params.VBuckets*(p.params.replicaNodes()+p.replicas) > mostAtOnce {
 		return false
@@ -111,8 +111,8 @@ func (p *plan) placeApart() bool {
 		open[vb] = nobody
 	}
 	for round := 1; ; round++ {
-		// The solver can give a vbucket two actives or none, unless it is told the active's group.
-		// So prescribe the groups of such vbuckets for the next round.
+		// Placing the copies may give a vbucket two actives or none: see [plan.seatApart]. If so,
+		// pin that vbucket's active to one server group, and try again.
 		active, replica := p.seatApart(open)
 		homes, wrong := p.homes(active, replica)
 		if len(wrong) == 0 {
@@ -248,9 +248,9 @@ func (s *seats) offerBoth(actives, replicas *row, vb int) {
 		if most > 1 {
 			s.f.connect(here, gateway, most-1, seatSameGroup)
 		}
-		// Changing the active should cost s.handover. But the solver may give this vbucket several
-		// actives or none, so the cost is split around that of a replica: keeping the old active is
-		// cheaper by half of s.handover, and any other active is dearer by half.
+		// The solver may give this vbucket any number of actives. So price a replica halfway
+		// between keeping the old active and choosing a new one. A change of active then still
+		// costs s.handover in total.
 		s.offer(actives, vb, gateway, group, 1, func(node int) int64 {
 			if node == s.was[vb] && node != nobody {
 				return 0
@@ -312,7 +312,7 @@ func (s *seats) gateway(vb, from, group int) int {
 			}
 		}
 	}
-	// No node of the group has data of vb, so [seats.offer] will add just one edge, of capacity 1.
-	// That enforces the limit without an extra vertex.
+	// No node of the group has data of vb, so they all share a single edge: see [seats.offer]. That
+	// edge already admits only one copy, so no extra vertex is needed.
 	return from
 }

@@ -219,9 +219,9 @@ func (g groupSums) crowdedLoads(replicas int) []float64 {
 	for _, size := range g.size {
 		nodes += size
 	}
-	// With three groups and three replicas, each of the two groups without the active gets one
-	// replica, and the third replica can go to either. A choice divides these third replicas for
-	// one group's actives: of choice.extra in total, choice.first go to groups[0].
+	// A choice describes the replicas of one group's actives that may go to either of two other
+	// groups. For example, with three groups and three replicas, the third replica is free to go to
+	// either. There are choice.extra such replicas, of which choice.first go to groups[0].
 	type choice struct {
 		groups       [2]int
 		extra, first float64

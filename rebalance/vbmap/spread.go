@@ -216,11 +216,11 @@ func (s *spreader) replace(vb, place, other, theirs, role, from, to int) {
 	s.count(other, 1)
 }
 
-// try evaluates one alternative for [spreader.exchange], without changing the plan: moving another
-// vbucket in place of vb, with the same source and destination.
+// try rates one alternative for [spreader.exchange], without changing the plan: the planned move of
+// vb is cancelled, and another vbucket moves between the same two nodes instead.
 //
-// It returns the change in the sum of the squares of s.busy. A negative result means that the
-// nodes' work would be spread more evenly.
+// The result is negative if that would spread the nodes' work more evenly, and the lower the
+// better.
 func (s *spreader) try(vb, place, other, theirs, role, from, to int) int64 {
 	var nodes [20]int
 	var before [20]int64

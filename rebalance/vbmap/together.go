@@ -87,9 +87,9 @@ func (p *plan) placeCopiesApart() [][]int {
 	for vb := range open {
 		open[vb] = nobody
 	}
-	// With server groups, giving each node the right total of copies may leave no balanced choice
-	// of actives. So balance actives and replicas separately, but keep only the nodes, not the
-	// roles.
+	// With server groups, balancing only each node's total of copies may leave no balanced choice
+	// of actives. Placing actives and replicas separately avoids that. The roles are then dropped,
+	// because the caller chooses the actives afresh.
 	members, replica := p.seatApart(open)
 	for vb, nodes := range replica {
 		members[vb] = append(members[vb], nodes...)

@@ -167,8 +167,8 @@ func (m *machine) handleMapChange(bucket string) []effect {
 // handleAdmissionChanged updates the list of nodes when a node starts or stops letting clients use
 // a bucket.
 //
-// It never publishes the first list, because the store may be an old copy that names the wrong
-// nodes. The announcer requests that list once it has checked the store against the nodes.
+// It does nothing until the [announcer] has checked the store against the nodes and requested a
+// list. An outdated copy of the store could name the wrong nodes.
 func (m *machine) handleAdmissionChanged() []effect {
 	if pub := m.publication(NodeList); pub.reading || pub.newest.revision > 0 {
 		m.read(NodeList)

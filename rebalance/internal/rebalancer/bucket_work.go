@@ -189,15 +189,15 @@ func (w *bucketWork) join(ctx context.Context) error {
 	return w.Janitor.Join(ctx, w.name, joining, w.order.readmits())
 }
 
-// joining returns the nodes that must be in the bucket's server list before the janitor repairs the
-// bucket. Usually these are the nodes that should hold the bucket after the rebalance.
+// joining returns the nodes that the rebalance adds to the bucket's server list, so that the
+// janitor sees their vbucket copies. They include all nodes that should hold the bucket afterwards.
 func (w *bucketWork) joining(ctx context.Context) ([]string, error) {
 	names := settings.NamesOf(w.kept)
 	doc, err := w.Buckets.Get(ctx, w.name)
 	isLost := func(chain vbmap.Chain) bool { return chain.Active() == vbmap.Undefined }
-	// Some vbuckets may be lost, and a node that was added back may still have a copy of one. So
-	// let all other nodes that may hold data join until the moves are done. The repair can then
-	// find such a copy, and the vbucket isn't recreated empty.
+	// A node that was added back may still have a copy of a lost vbucket. Add every node that may
+	// hold data to the server list, so that the vbucket is recovered instead of being recreated
+	// empty.
 	if w.order.Kind == Rebalance && slices.ContainsFunc(doc.Map, isLost) {
 		names = lists.Union(names, lists.Exclude(settings.NamesOf(w.Members.Active()), doc.Servers...))
 	}
@@ -221,8 +221,9 @@ func (w *bucketWork) narrowReservation(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	// Don't write the target map to the store yet. If a stored target map calls for a diverged
-	// copy, the janitor mistakes that copy for the leftover of an interrupted move.
+	// Keep the target map in memory until the bucket has been repaired. With the map in the store,
+	// the janitor could mistake a diverged copy for one that an interrupted move had begun to
+	// build.
 	w.early.from, w.early.target = doc.Map, target
 	w.Janitor.Reserve(w.name, nil, target)
 	return nil
@@ -239,9 +240,8 @@ func (w *bucketWork) repair(ctx context.Context) (report cluster.JanitorReport, 
 	}
 	request := janitor.Request{Reason: "rebalance", Buckets: []string{w.name}, Discard: discard, MustSave: w.order.Kind == Return}
 	if w.order.Kind == Reconciliation && len(discard) == 0 {
-		// No operator has named any nodes whose diverged copies may be deleted, so fall back on the
-		// nodes that this [Reconciliation] names. Nobody has agreed to lose data, so the diverged
-		// changes must be saved before a copy is deleted.
+		// The order itself may allow diverged copies to be deleted. No operator has agreed to lose
+		// their changes, so those must be saved first.
 		request.Discard, request.MustSave = w.order.Discard, true
 	}
 	report, err = w.Janitor.Run(ctx, request)
@@ -485,7 +485,8 @@ func (w *bucketWork) checkRepaired(ctx context.Context, report cluster.JanitorRe
 func (w *bucketWork) checkLost(ctx context.Context, lost *cluster.LostVBuckets) error {
 	switch kind := w.order.Kind; {
 	case len(lost.VBs) == 0, kind.Rebuilds():
-		// A rebuild doesn't touch lost vbuckets.
+		// Go on. Either nothing is lost, or this rebalance only builds replicas, and so can't
+		// recreate a vbucket empty.
 		return nil
 	case kind == Return:
 		return lost

@@ -9,11 +9,10 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// checkExpiry guards against new vbucket copies that expire documents too early. A new copy starts
-// out with the bucket's maximum TTL, even if the default collection has a higher one.
+// checkExpiry detects a default collection whose maximum TTL exceeds the bucket's. New vbucket
+// copies start out with the bucket's limit, so they could expire documents too early.
 //
-// For a bucket with such limits, checkExpiry fails if [Order].RefusesExpiry is set, and otherwise
-// logs a warning.
+// In that case, checkExpiry fails if [Order].RefusesExpiry is set, and otherwise logs a warning.
 func (w *bucketWork) checkExpiry(ctx context.Context) error {
 	doc, err := w.Buckets.Get(ctx, w.name)
 	if err != nil {
@@ -27,9 +26,9 @@ func (w *bucketWork) checkExpiry(ctx context.Context) error {
 	}
 	w.Log.With("part", "rebalancer", "bucket", w.name).Warn("bucket_limited", "limit", maxttl.ShortenedCopiesWarning(w.name))
 	if w.order.Kind.Automatic() {
-		// Only actives expire documents, so leave them where they are. Even an existing replica is
-		// unsafe to promote: it may have been built with shortened expiry times, or may be rolled
-		// back to zero and built again.
+		// Promote no replicas, because they would start to expire documents too early. Even an
+		// existing replica may have been built with shortened expiry times, or may be rolled back
+		// to zero and built again.
 		w.keepActives()
 	}
 	return nil

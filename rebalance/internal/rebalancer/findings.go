@@ -35,8 +35,8 @@ func (w *bucketWork) restrict(ctx context.Context, doc store.BucketDoc, target v
 		leaving := lists.Union(w.order.Graceful, w.order.Remove, lists.Exclude(doc.Servers, kept...))
 		w.refusal = w.Planner.CheckFindings(ctx, doc, target, leaving)
 		addsReplica := func(c vbmap.Change) bool { return len(c.New.Members()) > len(c.Old.Members()) }
-		// If the safe moves would restore missing replicas, make them first, and fail afterwards. A
-		// rebalance that was given a precomputed plan always fails at once.
+		// The rebalance must fail if w.refusal is set. But delay the failure if the allowed moves
+		// would restore missing replicas, unless the rebalance follows a precomputed plan.
 		if w.refusal != nil && (w.order.Plan != nil || !slices.ContainsFunc(vbmap.Diff(doc.Map, allowed), addsReplica)) {
 			return nil, w.refusal
 		}

@@ -77,8 +77,8 @@ func (c Chosen) CheckConsent(doc store.BucketDoc, found findings.Bucket, allowsL
 			}
 			return fmt.Errorf("in vb %d, %w: %s; %s", vb, cluster.ErrCopiesInDoubt, cost, next)
 		}
-		// There are no other copies to replace, so the only point of choosing this one would be to
-		// accept a loss, which the operator hasn't allowed.
+		// Keeping a vbucket's only copy repairs nothing. It merely accepts the loss of any damaged
+		// documents, which needs the operator's consent.
 		if len(c[vb].Replicas()) == 0 {
 			return fmt.Errorf("%w: %s has the only copy of vb %d", cluster.ErrInvalidSetting, node, vb)
 		}
@@ -112,8 +112,8 @@ func (c Chosen) target(doc store.BucketDoc, stage int, wasInterrupted bool) (vbm
 		if int(vb) >= len(doc.Map) || !c.canBegin(doc, vb, stage) {
 			return nil, fmt.Errorf("keeping the copy of vb %d on %s: %w", vb, c[vb].Active(), cluster.ErrMapChanged)
 		}
-		// The chosen copy is still a replica, so during the interruption it may have been rebuilt
-		// from the active, which is a bad copy.
+		// The rebalance is resuming, and the copy to keep is still a replica. It may meanwhile have
+		// been rebuilt from the bad active.
 		if wasInterrupted && doc.Map[vb].Active() != c[vb].Active() {
 			return nil, fmt.Errorf("the copy of vb %d on %s may have been rebuilt since it was chosen, so verify it again: %w",
 				vb, c[vb].Active(), cluster.ErrMapChanged)
@@ -169,11 +169,9 @@ func (w *bucketWork) fillChosen(ctx context.Context, doc store.BucketDoc, target
 	return target, nil
 }
 
-// prepareChoice checks the copies that an operator has chosen for a [KeepCopy]. Once a chosen copy
-// is the active, prepareChoice records in the store that it is the correct copy.
-//
-// It is called before each pass over the bucket, but only acts before the first two, because the
-// first pass makes all chosen copies active.
+// prepareChoice checks the copies that an operator has chosen for a [KeepCopy], before the first
+// pass over the bucket makes them active. It checks them again before the second pass, and records
+// in the store that they are the correct copies.
 func (w *bucketWork) prepareChoice(ctx context.Context) error {
 	if w.order.Kind != KeepCopy || w.stage > 1 || w.stage == w.order.Chosen.fillStage() {
 		return nil
@@ -214,9 +212,8 @@ func (w *bucketWork) prepareChoice(ctx context.Context) error {
 	})
 }
 
-// CanSave reports whether the vbucket copies on a node can still be saved to files: the node must
-// be a cluster member, and not known to be dead. A [KeepCopy] needs to know this before it gives up
-// the copies on nodes that are no longer in a vbucket's chain.
+// CanSave reports whether a node is still available, so that a [KeepCopy] can save the node's
+// vbucket copies to files. If it isn't, the copies are abandoned without being saved.
 func (p *Parts) CanSave(node string) bool {
 	_, isMember := p.Members.Get(node)
 	return isMember && !p.Health.Node(node).Gone()

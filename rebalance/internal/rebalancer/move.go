@@ -216,9 +216,9 @@ func (m *runningMove) apply(c *actors.Context, effect move.Effect) (finished boo
 	switch e := effect.(type) {
 	case move.Began:
 		m.announceStep(c, e.Step)
-		// The commit of the new chain has to wait for [moveEnv.recordSources], and clients are
-		// blocked until that commit. So get a head start, and call it during the takeover. That
-		// isn't too early: the new copies are complete, and a takeover never rolls one back.
+		// Start storing the old active's purge seqno now, because clients would otherwise wait for
+		// that during the commit. The new copies are already complete, and a takeover never rolls
+		// one back.
 		if e.Step == cluster.StepTakeover {
 			m.recorded = m.recordSources(c, m.plan)
 		}

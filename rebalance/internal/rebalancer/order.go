@@ -38,9 +38,9 @@ const (
 
 var kinds = map[Kind]struct {
 	balances, resumes, yields bool
-	// The field who is the value of [cluster.Request].Who for an automatic kind, and is empty for
-	// other kinds. Release 0.8 doesn't store kinds, so it relies on this text to tell automatic
-	// rebalances apart.
+	// For a rebalance that starts automatically, who is the text in [cluster.Request].Who.
+	// Otherwise it is empty. Release 0.8 doesn't store the [Kind], and tells automatic rebalances
+	// apart by this text.
 	who string
 }{
 	Rebalance:        {balances: true, resumes: true},
@@ -113,8 +113,8 @@ type Order struct {
 	// Graceful lists the nodes that a [GracefulFailover] takes out. Their actives are moved to
 	// other nodes before they are failed over.
 	Graceful []string
-	// Rebuild selects the chains that a rebuild fills. The field Avoid lists the places where it
-	// must not put replicas.
+	// Rebuild selects the chains whose missing replicas are recreated. Avoid says where the new
+	// replicas must not go.
 	Rebuild planner.Rebuild
 	Avoid   planner.Avoid
 	// Returning and Leaving are only set for a [Return]. Both map a bucket's name to a list of

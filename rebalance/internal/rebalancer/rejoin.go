@@ -21,13 +21,12 @@ import (
 // precomputed [cluster.Plan], because that plan is only valid for an unchanged map.
 func (o *Order) readmits() bool { return o.Plan == nil && !o.Kind.Rebuilds() }
 
-// rejoinAll calls [bucketWork.rejoin] for this bucket and for the given ones, which the rebalance
-// has yet to begin. The calls run in parallel, so that a small bucket doesn't wait for a large one
-// to warm up.
+// rejoinAll restores missing replicas from the old copies on returning nodes, for this bucket and
+// the given later ones. It handles the buckets in parallel, so that a small one doesn't wait for a
+// large one to warm up.
 //
-// Rejoining may delete diverged copies. rejoinAll returns those of the given buckets, for their
-// reports. It only logs the errors of these buckets, because the work is repeated before their
-// moves.
+// The result describes the diverged copies that were deleted in each later bucket. Errors in those
+// buckets are only logged, because the work is repeated before their moves.
 func (w *bucketWork) rejoinAll(ctx context.Context, later []string) (map[string]cluster.Divergence, error) {
 	discarded := map[string]cluster.Divergence{}
 	if len(later) == 0 || !w.order.readmits() {

@@ -196,8 +196,8 @@ func (t *Tracker) announceStuck(now time.Time) {
 // countItems finds out how many documents the new copies need, for the progress display. Normally
 // it asks the servers in the background.
 func (t *Tracker) countItems(c *actors.Context, w *bucketWork) {
-	// Asking is expensive, because an engine has to open every data file. So rebuilds and the other
-	// kinds that don't compute a balanced map make do with the counts in their plans.
+	// Counting documents makes an engine open every data file. Unless the rebalance balances the
+	// whole map, use the document counts from the move plans instead.
 	if needs, known := progress.PlannedNeeds(w.plans); known && !w.order.Kind.Balances() {
 		t.machine.Counted(needs)
 		return

@@ -195,8 +195,8 @@ func (ag *Agents) Peer(node string) (Peer, bool) {
 	return p.status(), true
 }
 
-// Answers reports whether the agent of the first given node answers at the address that is
-// configured for the second node's agent.
+// Answers detects mixed-up agent addresses. It reports whether the address that is configured for
+// one node (the second argument) actually leads to the agent of another node (the first).
 func (ag *Agents) Answers(other, node string) bool {
 	p := ag.peer(node)
 	if p == nil {

@@ -42,9 +42,9 @@ type phases struct {
 	// traffic. Their engines couldn't write to disk during warm-up, and won't serve clients until
 	// they load the bucket again: see refused.go.
 	refused []string
-	// If defers is true, [phases.setStates] postpones promotions whose new majority depends on a
-	// restarted node, because that node may still fail to enable client traffic: see deferred.go.
-	// The caller must finish these promotions with [phases.promoteDeferred].
+	// defers lets [phases.setStates] postpone a promotion until it is known whether the restarted
+	// replicas can confirm durable writes: see deferred.go. The caller must then call
+	// [phases.promoteDeferred].
 	defers bool
 	// streamTimeout is how long [phases.openStreams] waits for streams to come up. Streams that
 	// take longer are opened in the background: see [workercmd.OpenStreams].Patience. If it is 0,
@@ -119,8 +119,8 @@ func (p *phases) retain(d Decision) {
 		} else if producer, wanted := answer.Wanted[d.VB]; wanted {
 			retained[d.VB] = producer
 		} else if chain := p.doc.Map[d.VB]; !answered && slices.Contains(chain.Replicas(), node) {
-			// The node hasn't reported its streams, but the map says that it has a replica. Retain
-			// that replica's stream, or the next command to reach the node would close it.
+			// A command closes every stream that it doesn't list as retained. This node hasn't
+			// reported its streams, so assume that it has the one in the map.
 			retained[d.VB] = chain.Active()
 		}
 	}
@@ -184,8 +184,8 @@ func (p *phases) rememberPromotions(ctx context.Context, node string, states []w
 	// uncorrected.
 	histories, _ := p.readHistories(ctx, node, promoted)
 	for i, vb := range promoted {
-		// Skip a copy that has less data than before its promotion. Its engine has restarted with
-		// only the persisted data, so its log is correct.
+		// If the copy has lost data since its promotion, its engine has restarted from disk. The
+		// logged seqno is then accurate, and needs no correction.
 		if history := histories[i]; len(history.Entries) > 0 && history.High >= copies[vb].Complete {
 			p.promotions.Remember(p.bucket, vb, kv.FailoverEntry{UUID: history.Entries[0].UUID, Seqno: copies[vb].Complete})
 		}
@@ -262,12 +262,11 @@ func (p *phases) mayConnect(node string) bool {
 	return slices.Contains(p.ready, node) && (answer.Admits || slices.Contains(p.opened, node) || !answered)
 }
 
-// streamsOf returns the streams to open for a vbucket. Normally these are the streams in its
-// [Decision].
+// streamsOf returns the streams to open for a vbucket, which are normally those in its [Decision].
 //
-// If one replica doesn't answer, the Decision lists no streams, but the other replicas should keep
-// replicating. Most nodes reopen their streams by themselves. A node whose worker has just started
-// doesn't know its streams, so streamsOf returns the streams into such nodes.
+// While a replica is unresponsive, no decision is possible, but the other replicas should keep
+// replicating. streamsOf then returns the streams that their nodes have forgotten, and so wouldn't
+// reopen by themselves.
 func (p *phases) streamsOf(d Decision) (streams []vbmap.Stream) {
 	if !p.awaitsReplica(d) {
 		return d.Streams
@@ -287,11 +286,9 @@ func (p *phases) streamsOf(d Decision) (streams []vbmap.Stream) {
 // streams describes the streams that [phases.openStreams] opens into one node, and the outcome of
 // opening them.
 type streams struct {
-	// Both fields map a vbucket to the producer of its stream. A stream is normally listed in
-	// s.resume, and is refused if it would roll back this node's copy.
-	//
-	// After such a refusal, the repair compares the copies again, and lists the stream in s.open.
-	// That allows the rollback, unless the producer has restarted since the comparison began.
+	// Both fields map a vbucket to the producer of its stream. The streams in s.resume must
+	// continue without a rollback. Those in s.open may roll this node's copy back, unless the
+	// producer has restarted since the copies were compared.
 	resume, open map[uint16]string
 	// refused lists the vbuckets whose streams the worker has refused, because they would have
 	// rolled a copy back.
@@ -376,8 +373,8 @@ func (p *phases) admit(ctx context.Context) {
 			case d.Hold != nil, p.mustSkip(d):
 				refusing[node] = append(undecided, d.VB)
 			case d.Again:
-				// A follow-up decision may still demote this active. So remove its node from those
-				// whose client traffic is enabled below.
+				// The next decision may still demote this active, so don't enable client traffic on
+				// its node yet.
 				delete(refusing, node)
 			}
 		}

@@ -13,9 +13,8 @@ import (
 // beginBranches adds a failover log entry (a branch) to one active of each node that has restarted
 // after a clean stop. It runs before the node serves clients again.
 //
-// The entry makes the node's files differ from their older versions, even if no client writes. At
-// the next restart, the manager can therefore tell that nobody has restored older files: see
-// insync/unchanged.go.
+// The entry is a marker. If it is missing at the next restart, someone has restored older data
+// files: see insync/unchanged.go.
 func (p *phases) beginBranches(ctx context.Context) {
 	chosen := map[string]uint16{}
 	for _, d := range p.decisions {
@@ -29,11 +28,11 @@ func (p *phases) beginBranches(ctx context.Context) {
 	maps.Copy(p.broken, failed)
 }
 
-// mayBranch reports whether [phases.beginBranches] may add its failover log entry to the active
-// that a [Decision] has chosen.
+// mayBranch reports whether a vbucket's active needs a new failover log entry from
+// [phases.beginBranches], and can safely get one.
 //
-// All of the active's changes must be in complete snapshots on disk. The engine starts the new
-// entry at the end of the last such snapshot, so replicas with later changes would be rolled back.
+// All of the active's changes must be in complete snapshots on disk. The entry starts at the end of
+// the last such snapshot, so replicas with later changes would be rolled back.
 func (p *phases) mayBranch(d Decision) bool {
 	node := d.Chain.Active()
 	answer := p.answers[node]

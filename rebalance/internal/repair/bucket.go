@@ -215,17 +215,16 @@ func (r *run) round(ctx context.Context, first bool) (again bool) {
 	again = again || p.awaitedAdmission()
 	p.exclude(ctx)
 	if first && again && len(p.broken) == 0 {
-		// The repair has to poll and decide again, and some vbuckets may be unavailable until it
-		// has. Opening a stream can hang, so leave the streams for that second pass.
+		// Some vbuckets may stay unavailable until the repair's second pass. Opening a stream can
+		// hang, so don't delay that pass by opening any now.
 		return true
 	}
 	problems := len(r.result.Problems)
 	refused := p.openStreams(ctx)
 	again = again || (p.streamsToExcluded() && len(r.result.Problems) == problems && !r.reinstating)
 	r.reinstating = r.reinstating || (p.streamsToExcluded() && !refused)
-	// Don't repeat the repair if a step has failed on some node, except to retry a stream that
-	// needs a rollback. That retry can still succeed, because the vbuckets of the failed node were
-	// skipped when the streams were opened.
+	// A failure on any node rules out another pass, except to retry a stream that needs a rollback.
+	// Such a stream never involves a node that had already failed.
 	return refused || (again && len(p.broken) == 0)
 }
 
@@ -266,9 +265,9 @@ func (p *poll) divergence(d Decision, nodes []string) (all cluster.Divergence) {
 //   - The markers that were stored while the changes of diverged copies were being saved (see
 //     [diverged.Mark]). Those copies have now been deleted.
 func (r *run) end(ctx context.Context) {
-	// Poll again, so that the [insync.Tracker] sees the effects of the repair:
-	//   - The new actives. The tracker recognises a clean stop by unchanged failover logs, so
-	//     outdated information would make such a stop look like a crash.
+	// Poll again, so that the [insync.Tracker] learns of two things:
+	//   - The failover log entries of newly promoted actives. Otherwise it would later take these
+	//     entries for signs of a crash.
 	//   - Any replica without a stream, which falls behind as soon as clients write.
 	r.confirm(ctx, r.ready, r.Limits.Query, r.result.States > 0 || r.admitted)
 	r.release(ctx)

@@ -191,8 +191,9 @@ func (v *view) decideWithoutData(holders []string) (Decision, *Hold) {
 	case active == vbmap.Undefined:
 		return Decision{}, &Hold{Why: NoData}
 	case hasVanished && isAway:
-		// A node that has left for a planned stop may return with a copy. Empty the chain, so that
-		// nothing recreates the vbucket meanwhile without an operator's consent.
+		// A node that has left for a planned stop may return with a copy. Mark the vbucket as lost
+		// by emptying its chain. Otherwise a repair would create an empty active on the chain's
+		// first node.
 		return Decision{Chain: vbmap.Chain{}.Aligned(len(v.chain)), Again: true}, nil
 	}
 	return v.apply(active, v.chain)
@@ -235,8 +236,8 @@ func (v *view) decideOneActive(node string) (Decision, *Hold) {
 		// reliably.
 		chain := v.chain
 		if !slices.Contains(v.members(), better) {
-			// The next decision only promotes a copy if a node of the current or fast-forward chain
-			// has data. The better copy is in neither, so the demoted one has to be.
+			// Put the demoted active's node into the chain. If no node of the chain had data, the
+			// next decision would refuse to promote any copy.
 			chain = v.chainFor(node)
 		}
 		return Decision{Chain: chain, Again: true, Actions: []Action{{Node: node, State: mcbp.VBucketDead}}}, nil
@@ -290,17 +291,17 @@ func (v *view) betterThan(active string) (string, *Hold) {
 	if hold != nil || best != vbmap.Undefined {
 		return best, hold
 	}
-	// No copy is better, but clients may have written to the active after it lost data. If that
-	// data includes durable writes, keeping the active would destroy them.
+	// The active may have lost durable writes and then accepted new writes, so that no copy has
+	// everything. Keeping the active would destroy the lost writes on the other copies.
 	if beyond := v.durableBeyond(active, named); len(beyond) > 0 && !v.covers(active, lists.Union(ahead, beyond)) {
 		return vbmap.Undefined, v.conflict(lists.Union([]string{active}, beyond)...)
 	}
 	return vbmap.Undefined, nil
 }
 
-// mustBeContained returns the nodes that may have acknowledged writes unknown to the vbucket's only
-// active. That copy may only stay active if it has all of their data, because their copies will be
-// rolled back or deleted.
+// mustBeContained returns the nodes whose data a vbucket's active must have in order to stay
+// active. Their copies will be rolled back or deleted, and may hold writes that clients were told
+// had succeeded.
 //
 // The arguments are the active's node, and the chain that the vbucket is about to get.
 func (v *view) mustBeContained(node string, chain vbmap.Chain) []string {

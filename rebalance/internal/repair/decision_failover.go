@@ -181,9 +181,10 @@ func (v *view) recreate() (FailoverDecision, *Hold) {
 func (v *view) promoteHalfBuilt(c FailoverCase) (FailoverDecision, *Hold) {
 	half := v.halfBuiltNodes()
 	best := v.mostAdvanced(half)
-	// An incomplete snapshot may lack documents of any age, but a failover may only lose the last
-	// few seconds of writes. So the vbucket must have been empty until then. Being in sync at the
-	// last poll isn't enough, because the copy may have been rolled back to zero since.
+	// An incomplete snapshot may lack documents of any age, but a failover may only lose recent
+	// writes. So require that the vbucket was still empty a few seconds before the failure. Being
+	// in sync at the last poll isn't enough, because the copy may have been rolled back to zero
+	// since.
 	safe := c.WasEmpty && c.Lacks == nil && v.inSync(best)
 	if !safe && !c.AllowUnsafe && !c.Emptied {
 		return FailoverDecision{}, &Hold{Why: HalfBuilt, Nodes: sorted(half)}
@@ -289,9 +290,8 @@ func Readmit(c ReadmitCase) (vbmap.Chain, *Hold) {
 // canFollow reports whether an old copy may become a replica of the given active. It may not if it
 // has durable writes that the active lacks.
 //
-// Even writes that were never committed count. A replica receives commits late, so later
-// comparisons would have to assume that those writes had succeeded, and that the active had lost
-// them.
+// Even uncommitted writes count, because in a replica they look like successful writes whose
+// commits have yet to arrive.
 func canFollow(active, old Copy) bool {
 	old.State = mcbp.VBucketReplica
 	return !lacksDurable(active, old)

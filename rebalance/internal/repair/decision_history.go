@@ -100,20 +100,19 @@ func (c Copy) isReplicatedOnly() bool {
 	return c.State == mcbp.VBucketReplica || c.State == mcbp.VBucketPending
 }
 
-// mayHaveAdvanced reports whether the copy is an active whose seqnos may be older than its
-// replicas' answers. While clients write, a replica that answers later can seem to be ahead.
+// mayHaveAdvanced reports whether the copy is an active that may have accepted more writes since it
+// was polled, so that its replicas can seem to be ahead.
 //
-// The active's seqnos are fetched again with its failover log, after all replicas have answered.
-// That rules the problem out.
+// A copy that has its failover log is exempt: its seqnos were read again with the log, after all
+// replicas had answered.
 func (c Copy) mayHaveAdvanced() bool { return c.State == mcbp.VBucketActive && c.FailoverLog == nil }
 
-// acknowledgedPart returns the copy as it should be compared with others. For a dead copy, it drops
-// the newest failover log entry and the changes after it, provided that clients could see none of
-// them.
+// acknowledgedPart returns a description of the copy for comparing it with others. For a dead copy,
+// the result omits the newest failover log entry and its changes, if none of them was visible to
+// clients.
 //
-// Such changes arise when an engine restarts with an active that has been replaced meanwhile.
-// Before the manager can set that copy to dead, the engine uses up seqnos to commit or abort
-// pending durable writes. Those seqnos mustn't make the copy count as diverged.
+// A former active makes such changes when its engine restarts and resolves pending durable writes.
+// They mustn't count as divergence.
 func (c Copy) acknowledgedPart() Copy {
 	if len(c.FailoverLog) < 2 {
 		return c
@@ -170,17 +169,17 @@ func contains(whole, part Copy) verdict {
 	return no
 }
 
-// commonSeqno returns the seqno up to which one copy (whole) has followed the history of another
-// (part). It returns false if the former doesn't have the failover log entry of the latter's latest
-// changes.
+// commonSeqno returns the seqno up to which the first copy shares the history of the second. It
+// returns false if the second copy's latest changes are on a failover log branch that the first
+// doesn't know.
 func commonSeqno(whole, part Copy) (seqno uint64, shared bool) {
 	part = part.acknowledgedPart()
 	if whole.UUID == part.UUID && whole.UUID != 0 {
 		return part.sharable(whole.sharable(whole.completeSeqno())), true
 	}
-	// Walk the log back to the entry that the latest changes belong to. Newer entries have no
-	// changes, but a match on one of them also proves a shared history. That matters after many
-	// crashes, when the older entries have dropped out of the log.
+	// Look up the second copy's branches in the first copy's log, from the newest back to the last
+	// one that has changes. A branch without changes also proves a shared history, which matters
+	// once many crashes have pushed the older entries out of the log.
 	for _, entry := range part.FailoverLog {
 		if end, has := branchEnd(whole, entry.UUID); has {
 			seqno, shared = part.sharable(whole.sharable(end)), true
@@ -222,8 +221,9 @@ func branchEnd(c Copy, uuid uint64) (seqno uint64, ok bool) {
 	}
 }
 
-// lacksDurable reports whether one copy (whole) is missing any durable write that another (part)
-// has confirmed. Call it only if [contains] can compare the two without returning [unread].
+// lacksDurable reports whether the first copy is missing any durable write that the second has
+// confirmed. The caller must already have read any failover logs that [contains] needs to compare
+// them.
 func lacksDurable(whole, part Copy) bool {
 	if contains(whole, part) == yes {
 		return false
@@ -249,9 +249,9 @@ func lostTail(active, part Copy) bool {
 // Call it only if [contains] can compare the two copies without returning [unread].
 func isUncommitted(active, part Copy) bool {
 	upper, shared := commonSeqno(active, part)
-	// A write can look uncommitted although it has succeeded. A replica only receives the commit
-	// after the client has its reply, and a killed engine may have lost the commit. The sign of a
-	// kill is that no changes follow the newest failover log entry.
+	// Don't trust a replica, which receives commits late, or a killed engine, which may have lost
+	// them. An engine adds a failover log entry when it restarts after a kill, so assume a kill if
+	// no changes follow the newest entry.
 	killed := len(part.FailoverLog) == 0 || part.FailoverLog[0].Seqno >= part.completeSeqno()
 	return part.State == mcbp.VBucketDead && !killed && shared && part.Visible > 0 && part.Visible <= upper
 }

@@ -20,9 +20,9 @@ import (
 // stop the engine adds no entry to the failover log, so a stream wouldn't detect that the copy has
 // diverged.
 
-// decideUnadmitted handles an active that has diverged from the other copies since its engine
-// restarted: see [Copy].Unadmitted. If it returns false, the caller must ignore the other results,
-// and decide as usual.
+// decideUnadmitted decides whether to replace an active that has diverged from the other copies
+// since its engine restarted: see [Copy].Unadmitted. It returns false if the ordinary rules apply
+// instead, in which case the caller must ignore the other results.
 func (v *view) decideUnadmitted(node string) (_ Decision, _ *Hold, diverged bool) {
 	own := v.copies[node]
 	if !own.Unadmitted || !own.hasData() {

@@ -28,9 +28,8 @@ type Case struct {
 	// Discard lists the nodes whose data may be given up. If such a node has a copy outside the
 	// chain, the decision may delete that copy even if it has data that the active lacks.
 	Discard []string
-	// Replaced lists the nodes that were failed over earlier. Such a node may still be in Servers,
-	// and may still have active copies. Those copies never displace the actives that have replaced
-	// them.
+	// Replaced lists the nodes that a previous failover has taken out. Such a node may still be in
+	// Servers and have active copies, but those copies never displace the current actives.
 	Replaced []string
 	// HandedOver lists the nodes that have moved their actives away for a planned stop, and were
 	// then failed over. Such a node may still have its old copy. The node is absent from Servers
@@ -49,12 +48,12 @@ type Case struct {
 	// Gaps has an entry for each node in Chain whose copy may be missing changes, and says which
 	// changes. A node without an entry is in sync.
 	Gaps map[string]insync.Gap
-	// Replaceable and Unsaved concern actives that have just restarted ([Copy].Unadmitted). If such
-	// an active has diverged from its replicas, it is normally saved to files, and a replica takes
-	// its place.
+	// Replaceable and Unsaved concern actives that have restarted and diverged from their replicas:
+	// see [Copy].Unadmitted.
 	//
-	// Replaceable lists the nodes whose actives can be replaced without loss. Unsaved lists the
-	// nodes on which saving has failed, and whose copies must therefore be kept.
+	// Replaceable lists the nodes whose replicas are known to be complete, and can take over
+	// without loss. Unsaved lists the nodes whose copies must be kept, because saving them to files
+	// has failed.
 	Replaceable, Unsaved []string
 	// Refusing lists the nodes in Chain whose engines have refused to enable client traffic after a
 	// restart, and still haven't enabled it. Their replicas can't confirm any write.
@@ -175,8 +174,9 @@ func (v *view) isExcluded(node string) bool {
 	return v.gaps[node].Excluded && v.copies[node].isReplicatedOnly()
 }
 
-// topology returns the replication topology to give to a chain's active. It leaves out the replicas
-// that were removed from the topology earlier, unless that would be unsafe.
+// topology returns the replication topology to give to a chain's active. Replicas that were
+// excluded earlier stay excluded, unless that would cost a running active its majority for durable
+// writes.
 func (v *view) topology(chain vbmap.Chain) [][]string {
 	topology, active := insync.Topology(chain, func(node string) bool { return v.gaps[node].Excluded }), v.copies[chain.Active()]
 	if active.State != mcbp.VBucketActive || !insync.Durable(active.Topology...) {
@@ -184,7 +184,8 @@ func (v *view) topology(chain vbmap.Chain) [][]string {
 		// wait for them.
 		topology = insync.WithoutRefusing(topology, v.refusing)
 	} else if !insync.Durable(topology) {
-		// Engine 8.0.1 may abort acknowledged writes if an active's topology loses its majority.
+		// Keep all replicas. With too few for a majority, engine 8.0.1 may abort writes that it has
+		// already acknowledged.
 		topology = chain.Clone()
 	}
 	return [][]string{topology}

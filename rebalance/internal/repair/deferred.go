@@ -19,9 +19,9 @@ import (
 // An engine with a full disk refuses to enable client traffic. So the promotion waits until
 // [phases.admit] has tried that, and a node that refuses is left out of the new topology.
 
-// isDeferred reports whether an action is a promotion that must wait for [phases.admit], which
-// reveals whether the restarted nodes can confirm writes. A promotion waits if the copy may have
-// durable writes to commit, and needs those nodes for a majority.
+// isDeferred reports whether an action is a promotion that must wait for [phases.admit], for the
+// reason given above. A promotion waits if the copy may have durable writes to commit, and needs a
+// replica on a restarted node for its majority.
 func (p *phases) isDeferred(d Decision, a Action) bool {
 	heir := p.answers[a.Node].Copies[d.VB]
 	if !p.defers || a.State != mcbp.VBucketActive || heir.State == mcbp.VBucketActive || heir.LastDurable() == 0 {
@@ -32,8 +32,8 @@ func (p *phases) isDeferred(d Decision, a Action) bool {
 }
 
 // promoteDeferred carries out the promotions that [phases.isDeferred] has postponed. Call it after
-// [phases.admit], so that the new topologies can leave out the nodes that have refused to enable
-// client traffic. Those nodes confirm no writes.
+// [phases.admit] has revealed which restarted nodes can't write to disk, so that the new topologies
+// can leave those nodes out.
 func (p *phases) promoteDeferred(ctx context.Context) {
 	deferred := p.poll.phases(nil)
 	deferred.retained = p.retained

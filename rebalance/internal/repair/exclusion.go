@@ -11,11 +11,11 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// exclude removes replicas from their actives' topologies once they have been unresponsive for long
-// enough, and adds them back when they return: see [insync.Tracker.NextTopology].
+// exclude removes long-unresponsive replicas from the replication topology, and adds back those
+// that have returned: see [insync.Tracker.NextTopology].
 //
-// It only handles the vbuckets that can't be repaired because a replica doesn't answer. The others
-// get their topology from their [Decision].
+// It only handles the vbuckets that are waiting for a replica to answer. The others get their
+// topology from their [Decision].
 func (p *phases) exclude(ctx context.Context) {
 	states, excluded := map[string][]workercmd.CopyState{}, map[string][]insync.Key{}
 	if !p.check(p.track(ctx, p.doc, func(t *insync.Tracker) {
@@ -55,8 +55,8 @@ func (p *phases) exclude(ctx context.Context) {
 // replica prevents the vbucket's repair. If so, the caller may set the active's topology.
 func (p *phases) awaitsReplica(d Decision) bool {
 	active := d.Chain.Active()
-	// Rule out vbuckets that may have been moving. Setting a topology also makes the copy active,
-	// which would revive it if a takeover had just set it to dead.
+	// Return false if the vbucket may have been moving. Setting a topology also makes a copy
+	// active, and so could revive an old active that a takeover has just set to dead.
 	if d.Hold == nil || d.Hold.Why != NoAnswer || (p.doc.Target != nil && !p.doc.Target[d.VB].Equal(d.Chain)) {
 		return false
 	}

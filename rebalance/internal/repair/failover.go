@@ -48,12 +48,11 @@ const (
 	// seconds.
 	RiskNothing Risk = iota
 	// RiskDurable is like RiskNothing, but also accepts the loss of the latest durable writes,
-	// which may have reached only the failed-over nodes. A survivor must still have kept up with
-	// the active until it was last checked.
+	// which may have reached only the failed-over nodes. It requires a surviving replica that was
+	// in sync at the last check.
 	RiskDurable
-	// RiskEmptied is for failing over nodes that are proven to have lost their copies. Data that
-	// only those copies had is gone anyway, so its loss doesn't stop the failover. No other loss is
-	// accepted.
+	// RiskEmptied accepts the loss of data that is already gone, because the failed-over nodes are
+	// proven to have lost their copies. It accepts no other loss.
 	RiskEmptied
 	// RiskAll accepts any loss.
 	RiskAll
@@ -148,8 +147,9 @@ type failover struct {
 	// unreachable lists the failed-over nodes whose workers couldn't be stopped, because their
 	// agents didn't answer. Those workers may still be carrying out the commands of a move.
 	unreachable []string
-	// dropped is the time by which the agents of the nodes in f.unreachable will have discarded
-	// their queued commands. Until then, such a command could still start a takeover.
+	// dropped is the time by which the manager's sessions with the unreachable agents will have
+	// expired. Until then, those agents could still start a takeover that the manager had
+	// requested.
 	dropped time.Time
 }
 
@@ -246,13 +246,15 @@ func (f *failover) replace(ctx context.Context) {
 // delay the failover, or make it count as incomplete.
 const streamTimeout = time.Second
 
-// dismiss lets the failover go ahead although some surviving replicas haven't answered the poll.
+// dismiss lets the failover go ahead although the engines of some surviving replicas haven't
+// answered the poll.
 //
-// It ends the streams into those replicas, and finds out which durable writes they may have
-// confirmed. [insync.Tracker.Dismiss] then checks that another copy has all of those writes.
+// The streams into those engines run through workers, so dismiss asks the workers which durable
+// writes the replicas may have confirmed. It also ends the streams. [insync.Tracker.Dismiss] then
+// checks that another copy has all of those writes.
 func (f *failover) dismiss(ctx context.Context, p *poll) error {
-	// During a rebalance, a move may have sent the replicas data that their confirmations don't
-	// show.
+	// Dismiss no replica during a rebalance. A move may have given it data that its worker can't
+	// account for.
 	if f.doc.Target != nil {
 		return nil
 	}

@@ -90,17 +90,19 @@ func (r *Repairer) AwaitInherited(ctx context.Context, doc store.BucketDoc, node
 	run.doc = doc
 	var waits task.Group
 	var uncommitted, notOnDisk error
-	// If the leaving nodes are needed for a majority, the writes must be committed first. An
-	// inherited write never times out, so its key would stay blocked.
+	// Wait for pending durable writes to commit while the leaving nodes still count towards a
+	// majority. A write from the previous active never times out, so it would otherwise keep
+	// blocking its key.
 	waits.Go(func() { uncommitted = run.awaitCommits(ctx, nodes) })
-	// A write that only had to be persisted on the active may be on no disk but the leaving node's.
+	// Also wait for the new actives to persist the durable writes, some of which may so far be only
+	// on a leaving node's disk.
 	waits.Go(func() { notOnDisk = run.awaitDurableOnDisk(ctx, nodes) })
 	waits.Wait()
 	if err := cmp.Or(notOnDisk, uncommitted); err != nil {
 		run.log("failover").Warn("durable_writes_not_awaited", "nodes", nodes, "err", err)
 	}
-	// A missing commit is no error. It may be waiting for a leaving node's disk, and that disk may
-	// be the reason why the node is leaving.
+	// Let the nodes leave even if some durable writes are still uncommitted. A leaving node's bad
+	// disk may be what holds them up.
 	return notOnDisk
 }
 
@@ -187,8 +189,8 @@ func hasDurableOnDisk(high uint64, active workercmd.Copy, _ []workercmd.Copy) bo
 // that they need in order to be committed.
 func canCommit(high uint64, active workercmd.Copy, replicas []workercmd.Copy) bool {
 	isBehind := func(c workercmd.Copy) bool { return c.Persisted < high }
-	// A backfill raises the prepared seqno, so an active can seem to have a pending write that
-	// never completes. It is therefore also enough that all replicas have persisted the seqno.
+	// After a backfill, the active may seem to have a pending write that never completes. So don't
+	// insist on completion if every replica has persisted the given seqno.
 	return !isBehind(active) && (active.Completed >= min(high, active.HighPrepared) || !slices.ContainsFunc(replicas, isBehind))
 }
 
@@ -255,9 +257,9 @@ func (r *run) oldCopiesOn(ctx context.Context) []string {
 	return nodes
 }
 
-// recordFallback records a possible loss of data if [view.decideWithoutData] has emptied a
-// vbucket's chain. The only copies that may remain are on the given nodes, which have left for a
-// planned stop. Those copies lack everything that was written since.
+// recordFallback records a possible loss of data when a vbucket has lost all of its current copies.
+// It can then only be recovered from the given nodes, which left earlier for a planned stop, and so
+// lack the later writes.
 func recordFallback(t *insync.Tracker, now time.Time, d Decision, before vbmap.Chain, nodes []string) {
 	if copies := len(before.Members()); len(nodes) > 0 && len(d.Chain.Members()) == 0 && 0 < copies && copies < len(before) {
 		t.Lose(cluster.PossibleLoss{Since: cluster.Unwatched, Found: now, Reason: "only the copies from before a handover were left"}, d.VB)

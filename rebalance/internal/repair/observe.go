@@ -185,8 +185,8 @@ func (r *run) confirm(ctx context.Context, nodes []string, timeout time.Duration
 	var answers map[string]workercmd.Copies
 	err := r.update(ctx, func(*insync.Tracker) {}) // refreshes r.known, which is from before the change
 	for _, delay := range confirmDelays {
-		// Poll at once while the tracker is waiting for anything. A delayed poll is only worthwhile
-		// in the case that [insync.Tracker.Proving] describes.
+		// The first poll has no delay. Make further polls only while [insync.Tracker.Proving]
+		// reports that replicas are about to catch up.
 		if err != nil || (delay == 0 && !changed && !r.known.Unsettled()) || (delay > 0 && !r.known.Proving(r.doc.Map, answers)) {
 			break
 		}

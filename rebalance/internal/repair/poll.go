@@ -133,7 +133,8 @@ func (p *poll) caseOf(vb uint16) Case {
 // replaced without hearing from the servers outside its chain. Those servers normally have to
 // answer, because one of them might have a better copy than the replicas.
 func (p *poll) canReplaceActive(c Case) bool {
-	// With a fast-forward chain, an unfinished move could have made one of those servers active.
+	// Return false if the vbucket was moving, because the move may have made a server outside the
+	// chain active.
 	return c.Gaps[c.Chain.Active()].Forgot && c.FastForward == nil && p.known.ReplicasSuffice(c.VB, c.Chain)
 }
 
@@ -160,8 +161,8 @@ func (r *Repairer) Readmit(ctx context.Context, doc store.BucketDoc, joining []s
 	if !slices.ContainsFunc(joining, func(node string) bool { return len(p.answers[node].Copies) > 0 }) {
 		return nil, nil
 	}
-	// Ignore servers that don't answer. A joining node's copy is only reused after a comparison
-	// with its active, so the vbuckets that are active on those servers just keep their chains.
+	// Ignore servers that don't answer. Their actives can't be compared with the joining nodes'
+	// copies, so those copies simply aren't reused.
 	servers, _ := run.query(ctx, doc.Servers)
 	maps.Copy(p.answers, servers)
 	if err := r.peek(ctx, doc, func(t *insync.Tracker) { run.known = t.Clone() }); err != nil {

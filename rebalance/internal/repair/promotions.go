@@ -28,16 +28,16 @@ type bucketVB struct {
 	vb     uint16
 }
 
-// Remember records the failover log entry of a promotion. The entry must have the seqno that the
-// copy had reached when it was promoted, which may be higher than the seqno that the engine has
-// logged.
+// Remember records the seqno that a copy had really reached when it was promoted, along with the
+// UUID of its new failover log entry. The engine logs only the last persisted seqno: see
+// [Promotions].
 func (p *Promotions) Remember(bucket string, vb uint16, branch kv.FailoverEntry) {
 	p.branches.Store(bucketVB{bucket, vb}, branch)
 }
 
-// Corrected returns a vbucket's failover log with the correction that [Promotions.Remember] has
-// recorded, if any. The corrected seqno never exceeds that of the next newer entry. The given log
-// is not modified.
+// Corrected returns a vbucket's failover log with the real seqno of its last promotion, if known,
+// in place of the lower one that the engine has logged: see [Promotions]. It keeps the log's seqnos
+// in order, and doesn't modify the given slice.
 func (p *Promotions) Corrected(bucket string, vb uint16, log []kv.FailoverEntry) []kv.FailoverEntry {
 	value, known := p.branches.Load(bucketVB{bucket, vb})
 	branch, _ := value.(kv.FailoverEntry)

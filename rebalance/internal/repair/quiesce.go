@@ -15,9 +15,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// A node that is failed over may still be alive. If it were cut off at once, its last changes
-// wouldn't be replicated. Its last non-durable writes would be lost, and even unreplicated commits
-// would make its copies look diverged for ever.
+// A node that is failed over may still be alive. Cutting it off at once would lose its last
+// non-durable writes. Any change that wasn't replicated would also make its copies look diverged
+// for ever.
 //
 // So the failover first quiesces the node: it makes the node refuse writes, and gives its replicas
 // a moment to catch up. The node still serves deletes and touches meanwhile, and these may be lost.
@@ -28,8 +28,8 @@ import (
 // Call findSlow before the failed-over nodes' workers are stopped, because those nodes miss every
 // poll after that.
 func (f *failover) findSlow() {
-	// A leftover block only does harm if the node keeps some vbuckets. That happens when a survivor
-	// is unresponsive too, because its copies can't be compared or promoted.
+	// Leaving writes blocked on a failed-over node only does harm if the node keeps some vbuckets.
+	// That happens when a survivor is unresponsive too, so that its replicas can't be promoted.
 	if slices.ContainsFunc(lists.Exclude(f.doc.Servers, f.nodes...), f.known.MissedPoll) {
 		f.slow = lists.Keep(f.nodes, f.known.MissedPoll)
 	}

@@ -285,8 +285,7 @@ func (r *Repairer) AcknowledgeLosses(ctx context.Context, doc store.BucketDoc) (
 		losses = record.tracker.AcknowledgeLosses()
 		err := r.store(ctx, doc.Name, record)
 		if err != nil {
-			// The acknowledgement couldn't be stored, and the operator will only see an error.
-			// Restore the tracker's previous state, so that the losses are still reported.
+			// The store still lists the losses as unacknowledged, so undo the change in memory too.
 			before.NotStored()
 			record.tracker, losses = before, nil
 		}

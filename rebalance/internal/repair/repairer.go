@@ -59,12 +59,12 @@ type Workers interface {
 	// LastHeard returns when the last message from a node was received, or the zero time if that is
 	// unknown.
 	LastHeard(node string) time.Time
-	// Interrupted returns the start time of the outage from which a node has recovered, or the zero
-	// time if that is unknown. The outage starts with the node's last message before it.
+	// Interrupted returns when a node was last heard from before an outage that has since ended, or
+	// the zero time if that is unknown.
 	Interrupted(node string) time.Time
-	// Dropped returns the time by which a node's agent will have discarded its queued commands,
-	// after Stop has failed with the given error. The zero time means that there is nothing to wait
-	// for. If no such time is known, ok is false.
+	// Dropped is for a node on which Stop has failed with the given error. It returns the time
+	// after which the node's agent can no longer start a queued command, or the zero time if that
+	// is already so. It returns false if the node has no agent.
 	Dropped(node string, err error) (at time.Time, ok bool)
 	// Create creates the bucket again on a node that has lost it.
 	Create(ctx context.Context, bucket, node string) error
@@ -211,17 +211,16 @@ type run struct {
 	// decision_unadmitted.go. Deleting the diverged copies would destroy those changes, so their
 	// vbuckets are left unchanged.
 	unsaved []string
-	// forecast means that the run only predicts a failover of nodes that will keep running. It
-	// doesn't poll those nodes, and their missing answers would make copies look out of sync. So it
-	// records nothing in the bucket's [insync.Tracker].
+	// forecast means that the run only asks what would happen if some running nodes were failed
+	// over. It treats those nodes as unreachable, which makes copies look out of sync, so it must
+	// record nothing in the bucket's [insync.Tracker].
 	forecast bool
 	// checking means that this is the dry run of a failover, which needs stricter proof that
 	// replicas are in sync. A dry run ends no streams, so a node that seems to be down may still be
 	// accepting and replicating writes.
 	checking bool
-	// reinstating means that the repair has already repeated itself because of
-	// [phases.streamsToExcluded]. It does so only once, and leaves any remaining replicas to the
-	// next repair.
+	// reinstating means that the repair has already added a pass to put returning replicas back
+	// into the replication topology. It adds at most one such pass.
 	reinstating bool
 	// admitted means that the run has admitted clients on a node.
 	admitted bool

@@ -24,9 +24,8 @@ type reservations struct {
 type reservation struct {
 	// nodes are the joining nodes.
 	nodes []string
-	// target is the rebalance's target map. A copy is only protected from deletion if this map
-	// assigns its vbucket to its node. Until the rebalance has chosen a map, target is nil, and all
-	// copies on the joining nodes are protected.
+	// target is the rebalance's target map, or nil if none has been chosen yet. Once it is set, a
+	// repair may delete those copies on the joining nodes that the map doesn't need.
 	target vbmap.Map
 	// stale has the nodes whose copies the last repair has found stale, by vbucket.
 	stale map[uint16][]string

@@ -110,8 +110,8 @@ func (p *poll) wouldResume(vb uint16, node string) bool {
 		isOld(node, p.doc.Map[vb], p.known.Gaps(vb, p.doc.Map[vb]))
 }
 
-// mayBeStale reports whether a copy must not get a stream, because it may have missed a purged
-// deletion or an increase of a maximum TTL. Unlike [view.isStale], it needs no comparison with the
+// mayBeStale reports whether a copy might end up with different documents than its active if it
+// resumed its stream: see decision_stale.go. Unlike [view.isStale], it needs no comparison with the
 // active, so it works for vbuckets that can't be repaired yet.
 func (p *poll) mayBeStale(vb uint16, node string) bool {
 	if !p.wouldResume(vb, node) {

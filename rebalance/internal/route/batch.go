@@ -22,9 +22,8 @@ func (c *Client) Send(ctx context.Context, m *Map, position int, requests []mcbp
 	return m.Scatter(position, requests, func(addr string, batch []mcbp.Packet) ([]mcbp.Frame, error) {
 		w := &call{group: group{kind: Read}, routed: m, addr: addr}
 		answers, err := c.sendTo(ctx, w, batch)
-		// errNewMap means that nothing was sent, because a new connection found a newer map on the
-		// node. Most vbuckets are still where m says, so send the same requests to the same node
-		// anyway.
+		// Nothing was sent, because connecting revealed a newer map. Try the same node again. Most
+		// vbuckets haven't moved, and the node answers NOT_MY_VBUCKET for the others.
 		if errors.Is(err, errNewMap) {
 			return c.sendTo(ctx, w, batch)
 		}
@@ -75,13 +74,13 @@ func (c *Client) Batch(ctx context.Context, m *Map, requests []mcbp.Packet) []mc
 type part struct {
 	group
 	addr string
-	// The key field is the request's document key if another call is writing that document, and
-	// otherwise empty. The request thus gets its own goroutine, and can wait without holding up the
-	// rest of the batch.
+	// The key field is set to the request's document key if another call is writing that document.
+	// This puts the request into a separate part, where it can wait without holding up the rest of
+	// the batch.
 	key string
-	// The behind field is the [keyLock] of an earlier, unanswered batch, if only that batch blocks
-	// the request. The key field then stays empty, so that a retried batch waits in one goroutine
-	// instead of one for each document.
+	// The behind field is set instead of the key field if the request is only blocked by the
+	// [keyLock] of an earlier, unanswered batch. All requests that are blocked by that lock can
+	// then wait together, instead of in one goroutine per document.
 	behind *keyLock
 	// sender is the number of the goroutine that sends a durable write, starting at 1. It is 0 for
 	// non-durable writes. [Client.split] assigns the vbuckets to these goroutines in turn, so that

@@ -30,8 +30,8 @@ type nodeWrites struct {
 // Several calls to the same key may share a lock. They then all use the same connection, so the
 // node executes them in order.
 type keyLock struct {
-	// call is the [call] that created the lock. Later calls may join it in order to pipeline their
-	// writes, if they have the same key and [Kind].
+	// call is the [call] that created the lock. Later calls with the same key and [Kind] may share
+	// the lock, in order to pipeline their writes.
 	*call
 	// phase only moves forward.
 	phase phase
@@ -43,8 +43,7 @@ type keyLock struct {
 	// When the number drops to 0, the lock is released.
 	calls int
 	// callsInDoubt counts the holders of the lock that have given up waiting for a reply. The node
-	// may still execute their writes. So while the count is above 0, no later write to the key may
-	// go first, because it could be overwritten.
+	// may still execute their writes, so newer writes to the key must not overtake them.
 	callsInDoubt int
 	// granted is closed when the phase becomes writing.
 	granted chan struct{}
@@ -61,9 +60,9 @@ const (
 	// awaitingLane means that the keys are available, but that no connection is free for the writes
 	// yet.
 	awaitingLane
-	// overtaken means that a connection has been assigned, but that non-durable writes to the key
-	// went first during the wait for it, and have yet to finish. To prevent starvation, no further
-	// writes may go first.
+	// overtaken means that a connection has been assigned, but the key is busy with non-durable
+	// writes that jumped the queue in the meantime. To prevent starvation, no further writes may
+	// jump ahead.
 	overtaken
 	// writing means that the lock is granted, so its holders may send their writes.
 	writing
@@ -130,15 +129,19 @@ func (w *call) mayPassLockWithoutLane(lock *keyLock) bool {
 	return w.kind == PlainWrite && lock.kind != PlainWrite && lock.phase == awaitingLane
 }
 
-// mayPassCallback reports whether the call w may write a key although a running [Callback] holds
-// the lock on it. The two are concurrent, so either order is correct.
+// mayPassCallback reports whether a call may write a key without waiting for the [Callback] that
+// has locked it. This is only allowed while the callback is still running: the two are then
+// concurrent, so either order is correct.
 func (w *call) mayPassCallback(lock *keyLock) bool {
-	// The unanswered writes of a callback that has already returned must be executed before w.
+	// A callback that has returned keeps its lock until its writes are answered. Those writes must
+	// not be overtaken.
 	isRunningCallback := lock.kind == Callback && lock.phase == writing && lock.callsInDoubt == 0
-	// The node may refuse such a write while a durable one is pending, but it is then retried.
+	// A single non-durable write need not wait. If the node refuses it because a durable write to
+	// the key is pending, it is retried.
 	isSinglePlainWrite := w.kind == PlainWrite && !w.isBatch
-	// If w comes from inside the callback, waiting would deadlock. That can't always be detected,
-	// so it is also assumed once the callback has stopped using its connection.
+	// A call from inside the callback would deadlock if it waited. Not all nested calls can be
+	// detected, so also let a call pass if the callback's connection has gone quiet, as it would in
+	// such a deadlock.
 	return isRunningCallback && (w.isNested || isSinglePlainWrite || lock.lane.isUnused())
 }
 
@@ -150,8 +153,8 @@ func (w *call) lockToShare(ahead []*keyLock) *keyLock {
 			return lock
 		}
 		if lock.phase != awaitingKeys {
-			// Only skip calls that are still waiting for the key. They have sent nothing, so w may
-			// be executed before them.
+			// Sharing an earlier lock would overtake this one, which is only allowed while this one
+			// is still waiting for its key.
 			break
 		}
 	}
@@ -170,7 +173,8 @@ func (lock *keyLock) canBeSharedBy(w *call, isAlone bool) bool {
 	if lock.lane == nil {
 		return true
 	}
-	// Don't join while others are queued, or a steady stream of new calls could starve them.
+	// Don't share the lock while other calls are queued for the key, or a steady stream of new
+	// calls could starve them.
 	return isAlone && lock.lane.takesMore()
 }
 
@@ -280,14 +284,14 @@ func (lock *keyLock) passOverLateWrites(queue []*keyLock, waiting phase) {
 	if wasDurableWrite := lock.kind == DurableWrite && lock.phase == writing; !wasDurableWrite {
 		return
 	}
-	// Expect a write to take as long as the last one, plus a quarter. A larger margin would pass
-	// over writes that could still succeed.
+	// A write counts as late if its deadline is nearer than 1.25 times the last write's duration. A
+	// larger factor would delay writes that could still succeed.
 	needed := time.Now().Add(lock.lane.took + lock.lane.took/4)
 	i := slices.IndexFunc(queue, func(other *keyLock) bool {
 		isLate := other.kind == DurableWrite && !other.deadline.IsZero() && other.deadline.Before(needed)
 		return !isLate || other.phase != waiting
 	})
-	// Reordering these writes is safe, because none of them has been sent.
+	// The waiting writes haven't been sent yet, so it is safe to reorder them.
 	if i > 0 && queue[i].phase == waiting {
 		next := queue[i]
 		copy(queue[1:], queue[:i])

@@ -41,10 +41,10 @@ const (
 var maxLanes = [kinds]int{PlainWrite: 12, DurableWrite: 48, Callback: 36}
 
 const (
-	// maxCalls limits how many calls may share one [keyLock] or one [lane].
+	// maxCalls limits how many calls may share one [keyLock] or one connection ([lane]).
 	//
-	// The calls of a keyLock all join a lane at once, so a connection can have almost twice this
-	// many. Package kv must tolerate that many timed-out requests without closing the connection.
+	// A nearly full connection can still take all the calls of a full keyLock. So package kv must
+	// tolerate twice this many timed-out requests without closing the connection.
 	maxCalls = 2000
 	// baseStallTimeout is how long a busy lane may go without an answer before it counts as
 	// stalled, so that new writes avoid it.
@@ -80,10 +80,8 @@ type lane struct {
 	// connection is idle.
 	group group
 	// calls is the number of calls that are using this connection, or 0 if it is idle. A [call]
-	// that has timed out counts until its writes are answered.
-	//
-	// The client only closes a busy connection after doubtTimeout, because the node could still
-	// execute those writes, and overwrite later ones.
+	// that has timed out counts until its writes are answered, or until [doubtTimeout] ends the
+	// wait.
 	calls int
 	// keysInDoubt counts the keys with unanswered writes on this connection whose callers have
 	// stopped waiting.
@@ -115,8 +113,9 @@ func (l *lane) isSilent(period time.Duration) bool {
 	if checked := l.checked.Load(); checked != nil && checked.conn.Err() == nil {
 		return time.Since(checked.conn.LastAnswer()) >= period
 	}
-	// The connection is either broken or still being set up. A slow login doesn't count, because
-	// another connection would be no faster. Unanswered writes from before a break do count.
+	// The connection is either broken or still being set up. Report it as silent only if earlier
+	// writes are unanswered. A slow login is no reason to avoid it, because another connection
+	// would be no faster.
 	return l.keysInDoubt > 0
 }
 
@@ -143,8 +142,8 @@ func (l *lane) takesMore() bool {
 	switch {
 	case l.group.kind == DurableWrite, l.calls >= maxCalls:
 		return false
-	// A [Callback] may hold a connection without sending anything, so a lack of replies proves
-	// nothing, unless some writes are known to be unanswered.
+	// A caller that has borrowed the connection may simply be sending nothing. So silence only
+	// indicates a stall if some writes are known to be unanswered.
 	case l.group.kind == Callback:
 		return l.keysInDoubt == 0 || !l.isSilent(baseStallTimeout)
 	}
@@ -163,8 +162,8 @@ func (l *lane) load() int {
 
 // choose returns the connection on which to send a [call], or nil if the call has to wait for one.
 //
-// Non-durable writes outside a batch take the first connection with room, so that one is usually
-// enough for them. All other calls prefer an idle connection.
+// Non-durable writes outside a batch take the first connection with room, so they usually share a
+// single connection. All other calls prefer an idle one.
 func (n *nodeWrites) choose(w *call) *lane {
 	pool := n.lanes[w.kind]
 	if w.kind == PlainWrite && w.isBatch {
@@ -187,9 +186,8 @@ func (n *nodeWrites) choose(w *call) *lane {
 			}
 		}
 	}
-	// A [group] only gets another connection while it uses fewer than are idle. So if its writes
-	// hang, for example on a dead replica, about half of the available connections remain for other
-	// writes.
+	// Give each [group] of calls at most about half of the available connections. If its writes
+	// hang, for example on a dead replica, other writes can use the rest.
 	if spare > 0 {
 		return idle
 	}

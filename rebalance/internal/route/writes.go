@@ -98,9 +98,8 @@ func (c *Client) enqueue(w *call) (*nodeWrites, *keyLock, error) {
 	if n == nil {
 		n = &nodeWrites{keys: map[string][]*keyLock{}, waiting: map[group][]*keyLock{}}
 		endpoint := c.Endpoint(w.addr)
-		// Disable the send timeout, which would close a stalled connection before doubtTimeout. A
-		// key with an unanswered write stays locked only while its connection is open, so closing
-		// early could let a later write overtake one that the node still executes.
+		// Disable the send timeout. Closing a stalled connection unlocks the keys of its unanswered
+		// writes. The node might still execute those writes, and overwrite newer ones.
 		endpoint.SendTimeout = math.MaxInt64
 		for kind, count := range maxLanes {
 			for i := range count {
@@ -115,12 +114,10 @@ func (c *Client) enqueue(w *call) (*nodeWrites, *keyLock, error) {
 	return nil, nil, errBusyKey
 }
 
-// await waits until a call has locked the keys that it writes. A waiting call can jump the queue,
-// which gives it a new [keyLock]. So the caller must release the lock that await returns, even
-// after an error.
+// await waits until a [call] has locked the keys that it writes. It fails with errNewMap if a newer
+// map arrives, because the vbucket may now be on another node.
 //
-// await fails with errNewMap if a newer map arrives, because the vbucket may now be on another
-// node.
+// The returned [keyLock] replaces the given one, and must be released even if await fails.
 func (c *Client) await(ctx context.Context, w *call, n *nodeWrites, lock *keyLock) (*keyLock, error) {
 	select {
 	case <-lock.granted:

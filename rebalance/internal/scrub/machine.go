@@ -65,8 +65,8 @@ type facts struct {
 	idle bool
 }
 
-// restPeriod is the scrubber's pause after a comparison. It also remembers the configured time for
-// one pass over a bucket, so that lowering that setting can end the pause.
+// restPeriod is the scrubber's pause after a comparison. Its length depends on the configured scrub
+// interval, so the pause ends early if that interval is lowered.
 type restPeriod struct {
 	until    time.Time
 	interval time.Duration
@@ -116,8 +116,8 @@ func (r *record) observe(f facts) {
 	if open := f.found.Open(); f.idle && len(open) > 0 && r.Epoch != f.doc.Epoch { // copies may have been moved or rebuilt
 		r.Epoch = f.doc.Epoch
 		for _, vb := range open {
-			// A vbucket with an unreadable copy isn't made urgent. Each attempt to read that copy
-			// fails, and frequent failures could make the node's disk look broken.
+			// Don't schedule an early comparison if a copy is unreadable. Each comparison causes
+			// failed reads, and too many could make the node's disk look broken.
 			if !slices.ContainsFunc(f.doc.Map[vb], f.found[vb].IsUnreadable) {
 				r.Urgent = slices.Insert(without(r.Urgent, vb), 0, vb)
 			}

@@ -27,9 +27,8 @@ func (p *process) recheck(ctx context.Context, docs []store.BucketDoc) (hasRead 
 	now := time.Now()
 	p.rechecks.observe(now, chains)
 	for _, at := range p.rechecks.due(now) {
-		// Only this vbucket's nodes have to be healthy. Rebalances are blocked while copies are on
-		// record as differing, and the bucket's other nodes may need a rebalance to recover.
-		// Waiting for them could therefore take forever.
+		// Wait only for this vbucket's nodes to be healthy. Other nodes may need a rebalance to
+		// recover, and the rebalance may be blocked until this check finds that the copies agree.
 		mustWait := func() bool { return p.obstacleOn(at.bucket, chains[at].Members()) != "" }
 		if !mustWait() {
 			return p.recheckOne(ctx, at, chains[at], mustWait), err

@@ -224,7 +224,8 @@ func (p *process) advanceAll(ctx context.Context, docs []store.BucketDoc) (pause
 // advance compares the copies of a bucket's next vbucket, if one is due, and stores the progress in
 // the bucket's [record]. The given duration is the time from one vbucket's turn to the next.
 //
-// If isRested is false, the scrubber is in a [restPeriod], and advance only updates the record.
+// The last argument says whether the scrubber's [restPeriod] is over. Until it is, advance only
+// updates the record.
 func (p *process) advance(ctx context.Context, bucket string, gap time.Duration, isRested bool) (compared bool, err error) {
 	f := facts{now: time.Now().UTC(), members: settings.NamesOf(p.Members.All()), idle: p.State() == cluster.Idle}
 	if f.doc, err = p.Buckets.Look(ctx, bucket); err != nil {

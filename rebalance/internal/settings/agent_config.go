@@ -26,13 +26,12 @@ func AgentEndpoint(c *cluster.AgentConfig, node, addr string) kv.Endpoint {
 func OwnEndpoint(c *cluster.AgentConfig) kv.Endpoint {
 	own := AgentEndpoint(c, c.Node, cmp.Or(c.Local, c.Engine))
 	if c.Local != "" {
-		// The local port has no TLS, so remove PLAIN from the login mechanisms. While the engine is
-		// down, any user of the machine could listen on its port, and would be sent the password.
+		// The local port has no TLS, so don't log in with PLAIN. While the engine is down, any user
+		// of the machine could listen on its port, and would be sent the password.
 		//
-		// With PLAIN removed, AllowPlainAuth doesn't affect the login. But package kv requires that
-		// flag before it sends a download request, which contains the password, without TLS. By
-		// then, SCRAM has proved that the listener is the engine. So set the flag if the engine can
-		// encrypt the download itself.
+		// AllowPlainAuth also lets the agent ask its engine to download a vbucket, a request that
+		// contains the password. That is safe once SCRAM has authenticated the engine, provided
+		// that the engine uses TLS to pass the password on.
 		own.TLS = nil
 		own.TLSSource = nil
 		own.AllowPlainAuth = c.AllowPlainAuth || c.EngineTLS.CA != ""

@@ -278,9 +278,9 @@ func Problemf(nodes []string, format string, args ...any) cluster.HealthProblem 
 	return cluster.HealthProblem{Kind: cluster.ProblemSettings, Nodes: nodes, Text: fmt.Sprintf(format, args...)}
 }
 
-// describeUnlearned returns a warning for a setting that has no value in the store yet (see
-// [Learn]). The manager gives a restarted engine the default for such a setting, so an engine with
-// another value would lose it. The result is nil if no engine reports another value.
+// describeUnlearned warns that a restart would reset a setting to its default, because the store
+// has no value for the setting yet (see [Learn]). It returns nil if all reported values are the
+// default.
 func (s Setting) describeUnlearned(b cluster.BucketConfig, reports Reports, silent []string, because string) []string {
 	t := s.tally(b, reports)
 	others := lists.Exclude(t.values(), s.initial)

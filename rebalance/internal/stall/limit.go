@@ -18,8 +18,7 @@ type Limit struct {
 	Total bool
 }
 
-// Interval is the longest time that [Limit.Run] waits between two checks for progress. A call that
-// ends before the first check is due is never checked.
+// Interval is the longest time that [Limit.Run] waits between two checks for progress.
 const Interval = 5 * time.Second
 
 // Run calls the work function, and cancels its context if it exceeds the limit. The error then

@@ -57,8 +57,8 @@ func (e Expiries) explain(d Difference) bool {
 	collection, _, err := mcbp.SplitCollection([]byte(d.Key()))
 	limit := e.Limits.Effective(collection)
 	written := min(int64(d.Active.CAS/1e9), e.Now.Unix()) // a CAS is a time in nanoseconds
-	// Each engine counts the maximum TTL from when it receives the document, which is at the time
-	// of the write or later. So that TTL can't produce an expiry before written+limit.
+	// Check whether the maximum TTL could have caused the earlier expiry time. An engine counts the
+	// TTL from when it receives the document, so the result is never before written+limit.
 	return err == nil && limit != maxttl.Unlimited && earlier+slack+maxStall >= written+limit
 }
 

@@ -40,8 +40,9 @@ func (d Documents) Keys() Documents {
 // The callback is called for every entry of the keys-only stream. Its isSkipped argument is true if
 // the normal stream lacks that entry. Entries beyond the end seqno are never reported as skipped.
 func MatchKeys(docs, keys iter.Seq2[Document, error], end uint64, each func(key Document, isSkipped bool)) error {
-	// Start the normal stream first. Otherwise, if a client overwrote a document between the two
-	// starts, only the keys-only stream would have the old version, which would look skipped.
+	// Start the normal stream first. Otherwise, a document that was overwritten between the two
+	// starts would have its old version only in the keys-only stream, and would wrongly be reported
+	// as missing from the normal one.
 	next, stop := iter.Pull2(docs)
 	defer stop()
 	doc, err, more := next()

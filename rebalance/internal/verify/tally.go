@@ -176,8 +176,9 @@ func (t *tally) isSuspect(hash uint64, m mark) bool {
 		return true
 	}
 	was := t.earlier.open[hash]
-	// A version that is older than the one that differed before doesn't clear the key. The newer
-	// version may still follow in the stream, or may be a tombstone that has since been purged.
+	// A key stays suspect unless it has changed since the previous comparison. An older version is
+	// no evidence of that: the version that differed may still follow in the stream, or may be a
+	// tombstone that has since been purged.
 	return m.seqno < was.seqno || (m.seqno == was.seqno && m.kind == was.kind && m.expiry == was.expiry)
 }
 

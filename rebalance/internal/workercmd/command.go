@@ -117,11 +117,11 @@ type OpenStreams struct {
 	Token
 	Streams map[uint16]string `json:"streams"`
 	// Resume is true if the streams must continue from where their copies are. A stream that would
-	// need a rollback fails with a *dcp.RollbackRefused. To allow the rollback, the manager
-	// compares the copies, and sends the command again without Resume.
+	// need a rollback fails with a *dcp.RollbackRefused.
 	//
-	// That permission only holds while the worker keeps the same connection to the producer. A new
-	// connection may lead to a restarted producer, with less data than the manager has compared.
+	// Without Resume, a stream may roll its copy back, but only until the worker reconnects to the
+	// producer. After that, rollbacks are refused, because the producer may have restarted and lost
+	// data.
 	Resume bool `json:"resume,omitempty"`
 	// Patience limits how long the command waits for its streams to come up, if Resume is set.
 	// After that time, the worker goes on opening the remaining streams in the background, and
@@ -199,16 +199,16 @@ type Prepare struct {
 
 // EndReplications closes the replications into a node that no longer has any copies.
 //
-// Unlike a [Change], it carries no epoch as a fencing token. A worker only accepts the epoch of its
-// latest [Prepare] command, and the manager no longer sends Prepare to such a node.
+// Unlike a [Change], it carries no fencing token. Such a node no longer learns of new epochs
+// through [Prepare], so its worker would reject the token.
 type EndReplications struct{}
 
-// Expel stops takeovers whose consumers' agents the manager can't reach. Such a takeover could
-// still change the state of a copy on its producer. So Expel is sent to the producer, whose engine
-// closes all its streams to those consumers. Ordinary replications simply reconnect.
+// Expel stops takeovers from the producer's side, for when the manager can't reach the consumers'
+// agents. The producer's engine closes all its streams to those consumers. Ordinary replications
+// simply reconnect.
 //
-// The reply, [Expelled], comes once those takeovers can no longer change the node. Unlike a
-// [Change], Expel carries no fencing token.
+// The reply, [Expelled], comes once the takeovers can no longer change the state of the producer's
+// copies. Unlike a [Change], Expel carries no fencing token.
 type Expel struct {
 	Consumers []string `json:"consumers"`
 }
@@ -406,12 +406,11 @@ type Copy struct {
 }
 
 // LastDurable returns an upper bound for the seqnos of the durable writes in the copy. This is
-// normally the high prepared seqno. While that seqno lags behind, the result is the seqno up to
-// which the copy has all changes.
+// normally the high prepared seqno.
 func (c Copy) LastDurable() uint64 {
-	// After a backfill, a replica's high prepared seqno lags until the changes are persisted. The
-	// sign is a completed durable write above that seqno. There is then no telling which of the
-	// copy's changes were durable writes.
+	// After a backfill, a replica's high prepared seqno is too low until the changes are persisted,
+	// and can even be below the completed seqno. In that case, assume that any change may have been
+	// a durable write.
 	if c.Completed > c.HighPrepared && c.Persisted < c.Complete {
 		return max(c.HighPrepared, c.Complete)
 	}

@@ -3,14 +3,15 @@ package etcd
 // attempt is the state of one commit to etcd, whose transaction may have to be sent several times
 // before the outcome is known.
 type attempt struct {
-	// The transaction only applies if etcd's leader key has the value at.leader, and its head key
-	// has the value at.last. It changes the head key to at.next.
+	// These are values of two etcd keys: "leader", and "head", which identifies the latest commit.
+	// The transaction requires the values in the fields leader and last, and sets "head" to the
+	// value in the field next.
 	leader, last, next string
 	// unanswered means that the transaction has been sent before, without a reply. So etcd may
 	// already have applied it, or may still do so.
 	unanswered bool
-	// checking means that the transaction is now sent without its writes, to learn the outcome of
-	// an earlier try. If that try was applied, the reply shows the new value of the head key.
+	// checking means that the transaction is now sent without its writes, merely to read back which
+	// commit is the latest. That shows whether an earlier try was applied.
 	checking bool
 }
 

@@ -10,12 +10,11 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/stall"
 )
 
-// compactionStall is how long the agent lets a compaction run without progress. The agent needs its
-// own timeout, because the compaction keeps running when the manager stops waiting for it.
+// compactionStall is how long the agent lets a compaction run without progress.
 //
-// It must be shorter than the manager's timeout, after which the manager starts compacting the next
-// file. The agent only sees the progress of the whole bucket, so progress on the next file would
-// hide the stall for good.
+// The agent must notice a stall before the manager times out and starts compacting another file.
+// Progress is measured for the whole bucket, so the second compaction would make the first look
+// healthy.
 const compactionStall = 29 * time.Minute
 
 // compaction returns the handler for [enginecmd.Compact]. It wraps the given function, which does

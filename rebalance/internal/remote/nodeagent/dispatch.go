@@ -302,9 +302,9 @@ func (s *server) order(name string, r *wire.Request, w work, arrived time.Time) 
 	return one, nil
 }
 
-// end completes a request that changes something, and saves the reply in s.orders in case the
-// manager resends the request. If the request was dropped because its session ended, the reply is
-// the error that a new request in that session would get.
+// end saves the reply to a finished request, in case the manager sends the request again. If the
+// request was cut short because its session ended, end replaces the result with an error that says
+// so.
 func (s *server) end(one *order, r *wire.Request, value any, err error, dropped bool) {
 	if dropped {
 		s.mu.Lock()

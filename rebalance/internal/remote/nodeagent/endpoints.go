@@ -78,8 +78,7 @@ var errUnknownLoad = fmt.Errorf("the engine has restarted or been replaced while
 	mcbp.StatusTemporaryFailure)
 
 // find returns the endpoint of a node's engine, for the replications of one bucket. The endpoint
-// refuses DCP connections if this agent has no manager, and its own engine has restarted or been
-// replaced since it lost the manager: see [loadGuard].
+// refuses DCP connections whenever [loadGuard] suspects that another agent has replaced this one.
 func (g *loadGuard) find(node string) (kv.Endpoint, bool) {
 	endpoint, ok := g.nodes.find(node)
 	endpoint.BeforeDCP = func(load string) error {

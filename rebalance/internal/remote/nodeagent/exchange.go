@@ -71,10 +71,9 @@ func (s *server) exchange(ctx context.Context, w http.ResponseWriter, r *http.Re
 }
 
 // outbox batches the agent's replies on the stream of a [wire.ExchangeRequest], so that several go
-// out in one write. A manager that gets replies together also tends to send its next requests
-// together.
+// out in one write.
 //
-// The zero value is an outbox that always stays empty.
+// The zero value is for streams that carry no replies.
 type outbox struct {
 	answers chan []byte
 	// due is signalled when the answers should be sent.

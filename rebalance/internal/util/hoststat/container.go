@@ -37,8 +37,8 @@ func (m *Meter) container() (c Container) {
 // containerLimit returns the memory limit of the engine's container, or the zero value if none is
 // known.
 func (m *Meter) containerLimit() Space {
-	// An engine that a release before 1.2 has started has no container on record. Assume that it
-	// shares the agent's container, unless the agent has PID 1, and so has a container to itself.
+	// Releases before 1.2 didn't record an engine's container. Assume that such an engine shares
+	// the agent's container, unless the agent has PID 1, and so has a container to itself.
 	if !m.has(ContainerFile) && m.has(CgroupFile) && os.Getpid() != 1 {
 		return containerMemory(m.root)
 	}
