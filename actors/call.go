@@ -105,8 +105,8 @@ func (f From) PID() *PID {
 // Call fails with a *WaitError when ctx ends, and with ErrCallingSelf in the callee's own
 // callbacks. A ctx without a deadline is fine: the call returns at the latest when the callee dies.
 //
-// Use errors.Is to check for [Shutdown]. A bare Shutdown means an orderly exit (see [IsNormal]), so
-// Call wraps it: a caller that exits with Call's error then counts as crashed.
+// The exit reason [Shutdown] is returned wrapped, so test for it with errors.Is. Without the
+// wrapping, a caller that exited with this error would seem to have stopped normally.
 func (p *PID) Call(ctx context.Context, msg any) (any, error) {
 	from := callerOf(ctx)
 	k := newCall(from, p, msg)

@@ -201,9 +201,8 @@ func (a *adapter) Stop(to *actor.PID) {
 	}
 }
 
-// halted is a message that only serves to wake an idle process. To overtake queued messages,
-// [adapter.Stop] sets the halting flag in the process's state. It then sends halted, because an
-// idle process doesn't check the flag.
+// halted is the message with which [adapter.Stop] wakes an idle process, so that the process
+// notices that its halting flag is set.
 type halted struct{}
 
 // halt carries out Proto.Actor's Stop: it ends the process without handling the messages in its

@@ -76,11 +76,9 @@ type actorProcess struct {
 	// unsupported is set if the mailbox aborted the spawn because this version of Proto.Actor is
 	// not supported.
 	unsupported error
-	// backlog counts the messages from Proto.Actor that the process has yet to forward to the
-	// actor. Init counts as one more until it returns.
-	//
-	// While backlog is 0, senders post straight to the actor. Otherwise they post to the process,
-	// so that their messages don't overtake the waiting ones.
+	// backlog counts the messages that are queued in this wrapper on their way to the wrapped
+	// actor, plus one until Init returns. Senders may bypass the wrapper only while backlog is 0,
+	// so that no message overtakes a queued one.
 	backlog atomic.Int64
 
 	// started and stopped are closed by the actor's goroutine.

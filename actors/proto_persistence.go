@@ -308,8 +308,8 @@ type journalWriter struct {
 	// doesn't clear this field; the actor finds out when it begins its next callback.
 	claim *journalClaim
 	// finished means that the actor has received Stopped, or has crashed while handling Stopping.
-	// Any callback may now be its last. To avoid leaking a [journalClaim], a finished actor takes a
-	// new claim for each callback, and releases it when the callback returns.
+	// From then on, the claim is released after every callback, because there may be no later
+	// chance to release it.
 	finished bool
 }
 

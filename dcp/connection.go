@@ -35,8 +35,8 @@ type consumerConn struct {
 	ticking  bool
 	// expectsNoops means that the consumer has asked the producer for NOOPs.
 	expectsNoops bool
-	// lost means that the producer's socket has failed. The consumerConn has reported the failure
-	// to the process that owns that socket, and is waiting for the supervisor to stop them both.
+	// lost means that the producer's socket has failed, and that the producer's process has been
+	// told. The consumerConn is now waiting to be stopped by its supervisor.
 	lost bool
 	// crash is why the process is about to exit.
 	crash  *CrashError
@@ -219,11 +219,9 @@ func (cc *consumerConn) HandleInfo(c *actors.Context, msg any) error {
 	return nil
 }
 
-// report tells the replicator if the connection has crashed. The consumerConn puts off its exit
-// until the replicator has published the crash, so that tearing down the connection doesn't delay
-// the news. If the replicator has died, the supervisor stops the consumerConn instead.
-//
-// Meanwhile, frames that need a decision from the consumerConn are not forwarded.
+// report tells the replicator if the connection has crashed. The consumerConn doesn't exit until
+// the replicator has published the crash, so that tearing down the connection doesn't delay the
+// news.
 func (cc *consumerConn) report(c *actors.Context) {
 	if cc.exiting() {
 		c.Send(cc.env.replicator.Load(), consumerCrashed{c.Self(), cc.crash})
@@ -340,11 +338,11 @@ func (cc *consumerConn) tickEvery() time.Duration {
 func (cc *consumerConn) progress(vb uint16) uint64         { return cc.relay.Seen(vb) + cc.relay.Controls() }
 func (cc *consumerConn) hasUnwritten(side relay.Side) bool { return cc.relay.Unwritten(side) > 0 }
 
-// handleRelayStopped handles the end of the relay, usually because one of its sockets failed.
-// Normally the consumerConn crashes at once.
+// handleRelayStopped is called when the [relay.Relay] stops forwarding frames, usually because a
+// socket has failed. Normally the consumerConn crashes at once.
 //
-// If the producer's socket failed, the process that owns that socket gets to exit first. The socket
-// may have closed merely because its owner died, so only the owner knows the real cause.
+// If the producer's socket failed, the consumerConn waits up to [producerExitLimit] for the
+// producer's process to exit, because only that process knows the real cause.
 func (cc *consumerConn) handleRelayStopped(c *actors.Context, err error) {
 	var failure *relay.Failure
 	cause := err

@@ -108,9 +108,11 @@ func (e engines) connect(ctx context.Context, node string) (*kv.Client, error) {
 const (
 	// ExpelTime is the longest that [Manager.Expel] takes.
 	ExpelTime = 5 * time.Second
-	// expelPolls is how many times [engines.expel] polls the engine before it closes the remaining
-	// connections again. Retrying sooner would be wrong, because the engine briefly lists expel's
-	// own connections, which look like the old ones. expelPause is the time between polls.
+	// expelPause is the time between two polls in [engines.expel], and expelPolls is the number of
+	// polls between its attempts to close connections.
+	//
+	// Each attempt opens short-lived connections with the same names as its targets. An earlier
+	// retry could mistake them for the targets.
 	expelPolls = 10
 	expelPause = 50 * time.Millisecond
 )

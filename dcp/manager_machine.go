@@ -216,11 +216,11 @@ func (m *managerMachine) retain(id callID, epoch uint64, owner string, wanted ma
 	m.stopIdleReplications()
 }
 
-// want handles [Manager.Want] and [Manager.ResumeLater]. It records each vbucket's producer and
-// replies at once. [managerMachine.reconcile] then opens the streams, as it would after a crash.
+// want implements [Manager.Want] and [Manager.ResumeLater]. It records which producer each vbucket
+// should replicate from, and replies without waiting for the streams to open.
 //
-// If rollBack is true, the copies may roll back. That permission ends if the connection breaks,
-// because the producer may have restarted with less data.
+// If rollBack is true, the copies are allowed to roll back. That permission ends if the connection
+// breaks, because the producer may have restarted with less data.
 func (m *managerMachine) want(id callID, epoch uint64, wanted map[uint16]string, rollBack bool, now time.Time) {
 	if !m.admitInEpoch(id, epoch) {
 		return
@@ -301,8 +301,9 @@ type replica struct {
 	// held is set if the manager has refused a rollback while reopening the stream. The stream
 	// stays closed until a caller requests it again.
 	held *RollbackRefused
-	// compared is true if the copy may roll back, because a caller of [Manager.Want] has compared
-	// it with the producer's. It is cleared when the connection to the producer is lost.
+	// compared means that the copy is allowed to roll back. A caller of [Manager.Want] grants this
+	// after judging what the rollback would discard. The permission ends when the connection to the
+	// producer is lost.
 	compared bool
 }
 
@@ -1026,9 +1027,9 @@ func (m *managerMachine) fenceAll() {
 	}
 }
 
-// handleTakeoverFenced handles the result of a [fenceTakeover], which ends the takeovers on all
-// connections numbered up to the given one. If a takeover has since failed on a newer connection,
-// another fenceTakeover is needed.
+// handleTakeoverFenced handles the result of a [fenceTakeover]. It ignores the result if another
+// takeover has since failed on a newer connection, because that takeover needs a fenceTakeover of
+// its own.
 func (m *managerMachine) handleTakeoverFenced(key replicationKey, after uint64, err error) {
 	u, ok := m.unfenced[key]
 	switch {
@@ -1128,12 +1129,12 @@ type (
 		key  replicationKey
 		role string
 	}
-	// fenceTakeover and fenceReplication make the engine end all streams of a replication's
-	// consumer connection, by opening a new connection with the same name. fenceTakeover cleans up
-	// after a failed takeover, and fenceReplication serves a call of [Manager.Fence].
+	// fenceTakeover and fenceReplication both make the engine end all streams of a consumer
+	// connection, by opening a new connection with the same name. The former cleans up after a
+	// failed takeover, and the latter serves [Manager.Fence].
 	//
-	// If the replication isn't running, the engine may still have its old connection. In that case
-	// byName is set, and the manager briefly opens the new connection itself.
+	// Normally the replicator opens the new connection. If no replicator is running, byName is set,
+	// and the manager opens it.
 	fenceTakeover struct {
 		key    replicationKey
 		after  uint64

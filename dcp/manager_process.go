@@ -230,9 +230,8 @@ type sentCall struct {
 	key replicationKey
 }
 
-// sentFence tags a request to reopen a replication's consumer connection, as in [Manager.Fence].
-// The tag comes back with the replicator's reply, and done is then called with the request's
-// result.
+// sentFence tags a request to the replicator that ends all streams of a connection, as
+// [Manager.Fence] does. When the reply arrives, done is called with the result.
 type sentFence struct {
 	key  replicationKey
 	done func(error)

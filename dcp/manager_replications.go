@@ -72,7 +72,8 @@ type replicationState struct {
 	// disconnects counts the connections in a row that a node closed right after their OPEN.
 	// inUse counts how often the name was found in use, so that each backoff is longer.
 	disconnects, inUse int
-	// suspected is set, and the replication is stopped, after too many such disconnects.
+	// suspected is set when we stop the replication because another process seems to be using its
+	// connection name.
 	suspected *NameInUseError
 	// findingRival is set while we ask the node whether the name is still in use.
 	findingRival bool
@@ -678,8 +679,9 @@ func (m *managerMachine) searchForeign(now time.Time) {
 	m.emit(nukeForeign{ours: ours})
 }
 
-// handleForeignNuked handles the result of [managerMachine.searchForeign], and schedules a retry
-// for the vbuckets that were waiting for it.
+// handleForeignNuked is called when [managerMachine.searchForeign] has finished closing other
+// processes' replication connections to the engine. It schedules a retry for the vbuckets that were
+// waiting for this.
 func (m *managerMachine) handleForeignNuked(ended int, err error, now time.Time) {
 	m.foreignSearch.asked = false
 	for _, r := range m.sortedReplicas() {
@@ -691,8 +693,8 @@ func (m *managerMachine) handleForeignNuked(ended int, err error, now time.Time)
 			r.notBefore = time.Time{}
 			continue
 		}
-		// If the search found nothing, one of our own connections must have the stream. Make the
-		// replication reconnect once it is idle.
+		// The engine claimed that the vbucket already has a stream. If no other process had a
+		// connection, that stream must be ours, so reconnect once the replication is idle.
 		if s, ok := m.replications[m.key(r.desired, r.vb)]; ok && err == nil && m.needsRestore(r) {
 			s.outdated, s.outdatedTo = true, s.incarnation
 		}
@@ -702,13 +704,12 @@ func (m *managerMachine) handleForeignNuked(ended int, err error, now time.Time)
 	m.rebuildOutdated()
 }
 
-// countDisconnect detects another process that uses our connection name. An engine closes a
-// connection when a new one takes its name, so two managers can keep disconnecting each other and
-// replicate nothing.
+// countDisconnect stops a replication whose connections are repeatedly closed right after they
+// open. That suggests that another process is using our connection name, since an engine closes a
+// connection when a new one takes its name.
 //
-// The replication is stopped if a node closes too many connections in a row right after they open.
-// A restarting engine causes the same symptom, so the manager later asks the node whether the name
-// really is in use.
+// A restarting engine has the same symptom, so [managerMachine.handleRivalCheck] later decides when
+// to restart the replication.
 func (m *managerMachine) countDisconnect(s *replicationState, reason error, now time.Time) {
 	if s.upAs != s.incarnation || !errors.Is(reason, ErrSocketClosed) || now.Sub(s.upSince) >= disconnectedWithin {
 		s.disconnects = 0

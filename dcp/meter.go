@@ -150,7 +150,7 @@ func (r *replicationMeter) recordTransition(now time.Time, vb uint16, from, to s
 }
 
 // recordStreamEnd counts a STREAM_END frame, which may be malformed. The count is labelled with the
-// frame's reason and with the second argument, which comes from [vbucket.endOf].
+// frame's reason, and with the state of the stream as described by [vbucket.endOf].
 func (r *replicationMeter) recordStreamEnd(f mcbp.Frame, of string) {
 	status := wordOther
 	if extras := f.Extras(); len(extras) == 4 {

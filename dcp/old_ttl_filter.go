@@ -33,9 +33,9 @@ type oldTTLFilter struct {
 	// opened when the first collection needs to be checked.
 	producer *kv.Client
 
-	// current caches the uid of the producer's collections manifest. checked is the result of
-	// received() when the uid was read. Any manifest change behind the events in those bytes had
-	// already happened by then, so the cache is valid until more bytes arrive.
+	// current caches the uid of the producer's collections manifest, and checked is the value of
+	// received() when the uid was fetched. The uid is at least as new as every event received
+	// before then, so it needs no refresh until more traffic arrives.
 	current, checked uint64
 	// limits caches each collection's maximum TTL, and uid identifies the manifest that they come
 	// from. One cache serves all vbuckets, because reading the limits is slow if there are many
@@ -51,12 +51,11 @@ type collectionTTL struct {
 	seconds uint32
 }
 
-// apply checks a SYSTEM_EVENT. If the event creates a collection whose maximum TTL on the producer
-// is now different, apply rewrites the frame in place to say "no limit"; [oldTTLFilter] explains
-// why.
+// apply rewrites a SYSTEM_EVENT in place to say "no limit", if the event creates a collection whose
+// maximum TTL has changed since. See [oldTTLFilter] for the reason.
 //
-// It only handles events encoded with FlatBuffers. A stream in the packed encoding has no
-// modification events, so the replica would never learn the current limit.
+// The filter relies on a later modification event to set the real limit. Only streams encoded with
+// FlatBuffers have such events, so apply ignores other encodings.
 func (t *oldTTLFilter) apply(ctx context.Context, f mcbp.Frame) error {
 	event, err := mcbp.ParseSystemEvent(f)
 	if err != nil {
@@ -72,7 +71,8 @@ func (t *oldTTLFilter) apply(ctx context.Context, f mcbp.Frame) error {
 			return fmt.Errorf("reading the maximum TTL of collection %q in vb %d: %w", event.Key, event.VBucket, err)
 		}
 	}
-	// Leave an unchanged limit alone, because no modification event may follow to restore it.
+	// Remove the limit only if it has changed. Otherwise there might be no modification event to
+	// set it again.
 	if limit, exists := t.limits[created.ID]; exists && limit != (collectionTTL{created.HasMaxTTL, created.MaxTTL}) {
 		created.Exempt()
 	}

@@ -180,9 +180,9 @@ func newReplicator(env *replicationEnv) *replicator {
 	}
 }
 
-// Init traps exits, so that the replicator handles its queued messages before it is shut down. A
-// crash of the connections can make their supervisor give up, which shuts down the replicator too.
-// No other process could report that last crash.
+// Init traps exits, so that the replicator handles its queued messages before it is shut down. One
+// of them may be the connection crash that made the supervisor give up, and only the replicator can
+// report that crash.
 func (r *replicator) Init(c *actors.Context) error {
 	c.TrapExits()
 	return nil
@@ -314,10 +314,10 @@ func (r *replicator) handleAnswer(msg actors.Response) {
 	}
 }
 
-// announce publishes the crash events in r.machine.out early, before the replies to the calls that
-// failed in the crash. A subscriber whose call fails thus sees the cause before it gets the error.
+// announce publishes the crash events in r.machine.out to subscribers early, so that a subscriber
+// whose call fails in a crash sees the cause before the error.
 //
-// This doesn't affect the manager, which relies on getting the replies first.
+// The manager gets these events separately, and must still get them after the replies.
 func (r *replicator) announce() {
 	for _, e := range r.machine.out[r.announced:] {
 		events, _ := e.(RawPublish)

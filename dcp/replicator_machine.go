@@ -241,16 +241,15 @@ func (m *replicatorMachine) cancelWaiting(err error) {
 func (m *replicatorMachine) fence(id callID) {
 	after := m.incarnation
 	if !m.consumer.open {
-		// The current connection has yet to open. Its OPEN will end the streams of all earlier
-		// connections, so we can reply then, without another reconnect.
+		// A connection is being opened, and its OPEN will end the streams of all earlier ones. Wait
+		// for this connection instead of forcing a new one.
 		after -= min(after, 1)
 	}
 	m.fenceAfter(id, after)
 }
 
-// fenceAfter is like fence, but only has to end the streams of the connection with the given
-// number. The engine ends them when a later connection opens under the same name. If one already
-// has, fenceAfter replies at once.
+// fenceAfter replies to a call once the engine has ended the streams of the consumer connection
+// with the given number. That is the case as soon as any later connection has opened.
 func (m *replicatorMachine) fenceAfter(id callID, incarnation uint64) {
 	if len(m.fences) >= m.limits.Calls {
 		m.emit(RawReply{

@@ -19,10 +19,10 @@ const (
 	// asleepAfter is how long a producer must be silent before we try to wake it. It is longer than
 	// the interval between NOOPs.
 	asleepAfter = 1500 * time.Millisecond
-	// wakeFor is how long a producer may be silent before we stop sending it frames to wake it.
-	// Those frames count as activity, so they would keep the engine from ever closing a dead
-	// connection as idle. Stopping is safe: a frozen engine finds the earlier frames in its socket
-	// when it resumes.
+	// wakeFor limits how long we try to wake a silent producer. Our frames count as activity, so
+	// sending them forever would keep the producer's engine from closing a dead connection as idle.
+	//
+	// An engine that was merely frozen still finds the earlier frames when it resumes.
 	wakeFor = 10 * time.Second
 )
 

@@ -20,8 +20,8 @@ func (c *Cluster) newClientCheck() *clientcheck.Checker {
 // its node is up.
 func (c *Cluster) clientPorts() map[clientcheck.Port]bool {
 	ports := map[clientcheck.Port]bool{}
-	// By default, the management port listens on the loopback interface, so remote clients already
-	// work without it. A failed check of the default port is therefore just a warning.
+	// The default management port listens only on the loopback interface, so remote clients can't
+	// be relying on it. A failed check of that port is therefore just a warning.
 	given := c.config.Management
 	isDefault := given.Listen == "" && given.Advertise == "" && given.Listener == nil
 	management := clientcheck.Port{Addr: c.publisher.Management, IsManagement: true, IsOptional: isDefault}

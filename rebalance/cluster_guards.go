@@ -55,9 +55,9 @@ func openStore(ctx context.Context, config *Config) (*store.Buckets, error) {
 type owner struct {
 	isProved   bool
 	configured []Node
-	// The field refused is the last list of nodes that were searched in vain for this store's data,
-	// and retry is the earliest time to search them again. Searches are rate-limited because they
-	// create buckets: an engine only reports data for a bucket that it has loaded.
+	// The field refused lists the nodes on which [Cluster.proveOwner] last failed to find any data
+	// of the store's buckets. It won't ask the same nodes again before the time in retry, because
+	// asking makes their engines create those buckets.
 	refused []Node
 	retry   time.Time
 }
@@ -124,8 +124,8 @@ func (c *Cluster) hasMemberAt(ctx context.Context, given []Node) (bool, error) {
 	}
 	return slices.ContainsFunc(c.members.All(), func(m Node) bool {
 		isUsed := len(docs) == 0 || slices.ContainsFunc(docs, func(doc store.BucketDoc) bool { return catalog.Needs(doc, m.Name) })
-		// [Open] copies the configured nodes into the store, so they would match even in the wrong
-		// store. Count such a member only if a bucket uses it.
+		// [Open] copies the configured nodes into any store, even the wrong one. So finding such a
+		// node among the members proves nothing, unless a bucket uses it.
 		counts := isUsed || !slices.Contains(c.members.Latest().Configured, m)
 		return counts && slices.ContainsFunc(given, func(n Node) bool { return n.Addr == m.Addr })
 	}), nil

@@ -45,9 +45,8 @@ var _ actors.Resumer = (*Simulation)(nil)
 // newly scheduled function, or about to continue after a wait.
 type step struct {
 	waited bool
-	// key orders the steps before one is picked, so it must be the same in every run. Scheduled
-	// functions are numbered in order. Waiting goroutines wake up in random order, so their key is
-	// the argument of [Simulation.Resume].
+	// key sorts the waiting steps, so that the simulation's choice among them is reproducible. It
+	// is a serial number for a new function, and the argument of [Simulation.Resume] after a wait.
 	key   uint64
 	begin chan struct{}
 }

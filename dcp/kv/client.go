@@ -215,9 +215,8 @@ func (c *Client) Settled() <-chan struct{} {
 	return settled
 }
 
-// settleWhile marks abandoned calls as finished, oldest first, which wakes those who wait on
-// [Client.Settled]. It stops at the first call for which isFinished returns false. The caller holds
-// mu.
+// settleWhile removes calls from the front of c.unsettled for as long as isFinished returns true,
+// and wakes anyone who is waiting for them in [Client.Settled]. The caller holds mu.
 func (c *Client) settleWhile(isFinished func(*call) bool) {
 	for len(c.unsettled) > 0 && isFinished(c.unsettled[0]) {
 		close(c.unsettled[0].settled)

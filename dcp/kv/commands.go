@@ -20,9 +20,9 @@ const engine = "ep.so"
 // EscapeConfig escapes a value for the `key=value;…` list that [Client.CreateBucket] takes. It
 // protects semicolons, backslashes, and leading and trailing spaces.
 //
-// Engines 8.0 and later parse the list twice, which undoes the escaping, so a semicolon or
-// backslash still cuts the value short. Put such a value last, where it can't affect the parsing of
-// other parameters.
+// Engines 8.0 and later parse the list twice, so they truncate a value at a semicolon or backslash
+// despite the escaping. If such a value is unavoidable, put it last, so that it can't corrupt other
+// parameters too.
 func EscapeConfig(value string) string { return configEscaper.Replace(value) }
 
 var configEscaper = strings.NewReplacer(`\`, `\\`, `;`, `\;`, " ",

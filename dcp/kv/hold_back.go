@@ -48,10 +48,9 @@ func (c *Client) doInParts(ctx context.Context, requests []mcbp.Packet, firstWai
 	return answers, nil
 }
 
-// beginHoldingBack sends requests while holding sendLock. If one of them may block inside the
-// engine, the lock stays held until the replies have arrived, even if the caller gives up. Other
-// calls thus wait in the client, instead of being sent behind the blocked request; see
-// [Client.HoldBack].
+// beginHoldingBack sends requests as described at [Client.HoldBack]. If one of them may block
+// inside the engine, sendLock stays locked until the replies have arrived, even if the caller gives
+// up.
 func (c *Client) beginHoldingBack(ctx context.Context, requests []mcbp.Packet, mayWait bool) (begun *call, err error) {
 	select {
 	case c.sendLock <- struct{}{}:

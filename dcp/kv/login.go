@@ -331,9 +331,9 @@ func (s secrets) in(header []byte) bool {
 				return true
 			}
 		}
-		// The header may also begin or end with just a few bytes of a secret. Check this only for
-		// the password. A login message is itself a frame, so its first bytes would match harmless
-		// headers.
+		// An echo of the password may overlap the start or end of the header by just a few bytes.
+		// Don't look for such short matches with login messages, which begin like any harmless
+		// header.
 		for n := 1; i == 0 && n <= min(len(words), secretPiece-1); n++ {
 			if bytes.HasPrefix(header, words[len(words)-n:]) || bytes.HasSuffix(header, words[:n]) {
 				return true

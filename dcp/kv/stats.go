@@ -177,9 +177,9 @@ func (c *Client) VBucketStates(ctx context.Context) (map[uint16]VBucketInfo, err
 	for _, info := range read.all {
 		switch {
 		case info.State == mcbp.VBucketReplica && info.SnapshotEnd > 0 && info.SnapshotEnd < info.HighSeqno:
-			// The engine collects these stats one by one, SnapshotEnd before HighSeqno. A new
-			// snapshot has begun to arrive in between, so only the earlier snapshot is known to be
-			// complete.
+			// SnapshotEnd is below HighSeqno, so a new snapshot must have begun after the engine
+			// read the former and before it read the latter. The replica is only known to be
+			// complete up to the old SnapshotEnd.
 			info.SnapshotEnd, info.CompleteSeqno = 0, info.SnapshotEnd
 		case info.State == mcbp.VBucketActive || info.SnapshotEnd <= info.HighSeqno:
 			info.SnapshotEnd, info.CompleteSeqno = 0, info.HighSeqno

@@ -414,9 +414,11 @@ func (b *bucket) endStandalone(cleared bool) mcbp.Status {
 	return mcbp.StatusSuccess
 }
 
-// clearUnused deletes all of the bucket's vbuckets if they are all active and have never held a
-// document, and reports whether it did. A vbucket that is damaged on disk is assumed to have held
-// documents. The caller has locked b.admin.
+// clearUnused deletes all vbuckets of an unused bucket, so that a cluster manager can treat the
+// bucket as new. It reports whether it did. A bucket is unused if all its vbuckets are active,
+// undamaged, and have never held a document.
+//
+// The caller has locked b.admin.
 func (b *bucket) clearUnused() bool {
 	used := func(v *vbucket) bool { return v.high > 0 || v.state != mcbp.VBucketActive }
 	for _, remove := range []bool{false, true} {

@@ -67,8 +67,8 @@ type conn struct {
 	//   - a pending vbucket to become active;
 	//   - replicas to acknowledge a durable write.
 	//
-	// The client may disconnect during such a wait, leaving unread requests in the socket.
-	// [conn.flush] uses the flag to make sure that they are still executed.
+	// If the client disconnects, [conn.flush] leaves a stalled connection open, because a real
+	// engine would still execute the requests left in the socket.
 	stalled atomic.Bool
 
 	// The fields below are only used by the goroutine that reads the connection's requests.

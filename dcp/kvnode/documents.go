@@ -697,8 +697,8 @@ func (it *item) checkLock(cas uint64) (*item, mcbp.Status) {
 	case cas == 0:
 		return nil, mcbp.StatusLocked
 	}
-	// The change will be stored with this CAS as its condition, which fails unless the CAS is the
-	// lock's.
+	// The document is locked. Use the client's CAS, so that the later write succeeds only if the
+	// client holds the lock.
 	it.cas = cas
 	return it, mcbp.StatusSuccess
 }

@@ -128,11 +128,11 @@ func (d *durability) recordAck(name string, seqno uint64) { d.acks[name] = max(d
 // replica ends. If the replica gets a new stream, it sends its acknowledgement again.
 func (d *durability) removeCopy(name string) { delete(d.acks, name) }
 
-// recordSnapshot handles an incoming snapshot marker. After a disk snapshot, the copy must persist
-// up to the snapshot's end, d.backfilled, before it acknowledges more prepares.
+// recordSnapshot handles an incoming snapshot marker. It records where a disk snapshot ends,
+// because the copy must persist that whole snapshot before it acknowledges more prepares.
 func (d *durability) recordSnapshot(m mcbp.SnapshotMarker) {
-	// If a later snapshot ends before d.backfilled, the disk snapshot was never completed, so wait
-	// for the lower seqno instead.
+	// A snapshot that ends before d.backfilled supersedes an unfinished disk snapshot, so it lowers
+	// the seqno that must be persisted.
 	if m.Flags&mcbp.SnapshotDisk != 0 || m.End < d.backfilled {
 		d.backfilled = m.End
 	}
@@ -156,9 +156,8 @@ func (d *durability) raise() {
 	for ; at < len(d.queue) && d.has(d.queue[at]); at++ {
 		d.highPrepared = d.queue[at].seqno
 	}
-	// Also move up to the newest committed or aborted write, but only once its whole snapshot has
-	// arrived. A snapshot may replace an older prepare with a newer version of the key, so a
-	// partial snapshot may lack both.
+	// Also advance highPrepared to the newest committed or aborted write, once that write's whole
+	// snapshot has arrived. Until then, earlier writes may be missing because of deduplication.
 	if d.highCompleted <= d.complete && (at == len(d.queue) || d.queue[at].seqno > d.highCompleted) {
 		d.highPrepared = max(d.highPrepared, d.highCompleted)
 	}

@@ -38,16 +38,11 @@ type item struct {
 	// durability level of a prepare.
 	kind  itemKind
 	level mcbp.DurabilityLevel
-	// prior is the seqno of the prepare that this version commits or aborts, or 0 if it does
-	// neither.
+	// The field prior is the seqno of the prepare that this version commits or aborts, or 0.
 	//
-	// The since field is the seqno that began the run of prepares and aborts leading up to this
-	// version, or 0 if there were none. If a key was prepared at seqno 5, aborted at 6, prepared at
-	// 7 and committed at 8, the value is 5. A rollback uses it to detect that it would have to
-	// restore a prepare or abort marker.
-	//
-	// On a replica, the value may be only a lower bound, because a snapshot can omit prepares and
-	// aborts.
+	// The field since is the first seqno in the key's run of prepares and aborts just before this
+	// version, or 0 if there is no such run. On a replica it may be only a lower bound. A rollback
+	// into that run has to go back to seqno 0.
 	prior, since uint64
 }
 

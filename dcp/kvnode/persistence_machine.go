@@ -169,8 +169,8 @@ type persistence struct {
 	// fresh means that the next batch must first delete whatever the file holds for this vbucket.
 	// It is set for a new copy, and after a rollback to seqno 0.
 	fresh bool
-	// The next two fields list the keys that the next batch must delete from disk, mostly because
-	// of a rollback. The first is for documents, and the second for prepares and abort markers.
+	// The next batch must delete these keys from disk, usually because of a rollback. The list
+	// named gone is for documents, and the one named settled is for prepares and abort markers.
 	gone      []string
 	settled   []string
 	dropped   []uint32

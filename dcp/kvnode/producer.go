@@ -266,7 +266,7 @@ func (p *producer) streamRequest(f mcbp.Frame) error {
 		s.vb.removeStream(s)
 		s.end(act.Reason)
 	}
-	// A new stream starts with this flag set, which keeps notify from queueing it.
+	// Start the stream. [newActiveStream] has set this flag to disable notify during the setup.
 	s.queued.Store(false)
 	s.notify()
 	return nil

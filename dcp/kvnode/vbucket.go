@@ -37,9 +37,9 @@ type vbucket struct {
 	// which the last complete snapshot ended. The current snapshot is complete once high reaches
 	// snapEnd.
 	snapStart, snapEnd uint64
-	// These fields describe the moment when the copy became active: promotedAt is its high seqno at
-	// the time, and promotedFrom is how far it was complete. As long as the high seqno equals
-	// promotedAt, the [header] stores promotedFrom as the snapshot start, as real engines do.
+	// When a replica is promoted to active, promotedAt records its high seqno, and promotedFrom the
+	// end of its last complete snapshot. To match real engines, the [header] reports promotedFrom
+	// as the snapshot start until the next write.
 	promotedFrom, promotedAt uint64
 	// snapCompleted is the high completed seqno from the latest snapshot marker: the seqno of the
 	// newest prepare that is committed or aborted by the end of that snapshot. It is 0 if the

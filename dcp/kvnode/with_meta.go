@@ -123,8 +123,8 @@ func (v *vbucket) writeWithMeta(op mcbp.Opcode, it *item, cas uint64, options ui
 	if old != nil {
 		rev = max(rev, 2) // a rollback would treat revision 1 as the first version of a key
 	}
-	// For an ordinary write, [vbucket.accepts] carries over the old version's extended attributes.
-	// That must not happen here, so pass the opcode of a sub-document command.
+	// A write with metadata must not inherit the old version's extended attributes. Pass a
+	// sub-document opcode, for which [vbucket.accepts] doesn't copy them.
 	if status = v.accepts(mcbp.OpSubdocMultiMutation, it, cmp.Or(held, old.version()), now); status != mcbp.StatusSuccess {
 		return 0, status
 	}

@@ -16,8 +16,9 @@ type CreatedCollection struct {
 	// slots is the event's FlatBuffers vtable without its header. For each field, it has the
 	// field's offset in the table, or 0 if the field has its default value.
 	slots []byte
-	// nonZero is the offset of a non-zero byte in the table. The frame can't grow, so
-	// [CreatedCollection.Exempt] sets a boolean field to true by pointing it at this byte.
+	// nonZero is the offset of some non-zero byte in the event's FlatBuffers table.
+	// [CreatedCollection.Exempt] points a boolean field's slot at this byte, which makes the field
+	// true without growing the frame.
 	nonZero uint16
 }
 

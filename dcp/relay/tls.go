@@ -56,9 +56,9 @@ func (s *recordSocket) decrypt(secure net.Conn, p []byte, class int) (n int, err
 	if s.failure != nil {
 		return 0, s.failure
 	}
-	// Read ahead to save system calls. The caller's buffer only grows when a read fills it, so read
-	// ahead by one size more, or it would never fill. Skip this for the smallest size: the
-	// connection may be idle, and would tie up the memory.
+	// Read ahead to save system calls. Use the next size in bufferSizes, so that there is enough
+	// data to fill p; the caller only enlarges a buffer that gets filled. Don't read ahead if p has
+	// the smallest size, since the connection may be idle.
 	s.class = 0
 	if class > 0 {
 		s.class = min(class+1, classFor(tlsBatch))

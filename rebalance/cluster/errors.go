@@ -387,11 +387,12 @@ func Causes(err error) []string {
 	return causes
 }
 
-// coversCauses reports whether err's message already sums up all the errors that it wraps, so that
-// they needn't be listed separately. The second argument is the error that err wraps directly.
+// coversCauses reports whether err's message is a summary of the errors that it wraps, so that they
+// needn't be listed separately. A summary ends with the text of the innermost error, but not with
+// the full text of the direct cause.
 //
-// Such a message rewords the intermediate errors, but still ends with the innermost one. For
-// example, "can't connect: connection refused" covers "dial tcp: connect: connection refused".
+// For example, "can't connect: connection refused" is a summary of "dial tcp: connect: connection
+// refused".
 func coversCauses(err, cause error) bool {
 	if strings.HasSuffix(err.Error(), cause.Error()) {
 		return false

@@ -144,8 +144,8 @@ func (e *OrphanedData) cause() string {
 // HalfBuilt means that every remaining copy of a vbucket is incomplete, because it never finished
 // receiving its first DCP snapshot. There is no way to tell which documents are missing.
 //
-// To accept the loss, fail over the nodes that went down with the complete data, and set
-// [FailoverRequest].AllowUnsafe. If those nodes have come back without the data, use
+// To accept the loss, fail over the nodes that had the complete copies, and set
+// [FailoverRequest].AllowUnsafe. If those nodes are running again but have lost their data, use
 // rebalance.Cluster.Promote instead.
 type HalfBuilt struct {
 	VB uint16

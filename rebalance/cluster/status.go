@@ -316,12 +316,11 @@ type Replacement struct {
 }
 
 // RollingRestart tells the manager that an external tool is restarting all engines, one after
-// another. The manager uses this record to avoid having two machines down at once. While the
-// restart is unfinished:
+// another. The manager uses this record to avoid having two machines down at once.
 //
-//   - The manager refuses when a machine asks for permission to shut down.
-//   - A node that wants to move its actives away before it stops must wait while another node is
-//     failed over for the restart, or while an operator's rebalance is running.
+// While the restart is unfinished, the manager refuses machines permission to shut down. It also
+// delays moving the actives off a stopping node until the restart's failed-over node is back, and
+// until any operator's rebalance has ended.
 type RollingRestart struct {
 	// Unfinished means that a rolling restart has begun, and has not been completed.
 	Unfinished bool `json:"unfinished,omitempty"`

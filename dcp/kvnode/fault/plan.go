@@ -516,8 +516,8 @@ func (e *staleEnds) handleRequest(s stream, opaque mcbp.Opaque) (end mcbp.Stream
 	return mcbp.StreamEnd{VBucket: s.vb, Opaque: old, Reason: mcbp.EndClosed}, kept
 }
 
-// ending is called when the producer is about to send a STREAM_END. It reports whether to drop the
-// frame, because [staleEnds.handleRequest] supplies a substitute for it.
+// ending reports whether to drop a STREAM_END that the producer is about to send. That is the case
+// if [staleEnds] sends a delayed copy of the frame instead.
 func (e *staleEnds) ending(s stream, opaque mcbp.Opaque) bool {
 	_, due := e.due[dueEnd{s, opaque}]
 	delete(e.due, dueEnd{s, opaque})

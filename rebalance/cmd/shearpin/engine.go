@@ -133,13 +133,13 @@ func (c *engineCommand) call(getenv func(string) string) handover.Call {
 	return handover.Call{Kind: handover.Permission}
 }
 
-// These timeouts apply to --hand-over if --timeout is 0 or infinity.
+// These limits stand in for an unlimited --timeout with --hand-over.
 //
-// longestHandover applies if the engine will keep running until the manager lets it stop.
+// longestHandover applies when the command merely asks for permission to stop the engine.
 //
-// longestCertainStop applies if the engine may be stopped regardless, as in a stop hook. It must be
-// shorter than the systemd unit's TimeoutStopSec, or systemd could kill the engine in the middle of
-// the handover.
+// longestCertainStop applies when the engine may be stopped whatever the outcome, as in a stop
+// hook. It must be shorter than the systemd unit's TimeoutStopSec, or systemd could kill the engine
+// during the handover.
 const (
 	longestHandover    = time.Hour
 	longestCertainStop = 9 * time.Minute

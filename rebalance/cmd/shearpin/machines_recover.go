@@ -55,9 +55,8 @@ func (c *machinesRecoverCommand) rebuild(s streams) int {
 		return fail(err, exitUsage, s)
 	}
 	plan := deploy.For(cluster, c.Folder).ChangePlan()
-	// Find out what data a new recovery would lose. Do that right away, even if --script asks us to
-	// print the other steps instead of running them. The forecast must come before the new
-	// password, which this command generates in either case.
+	// Find out what data a new recovery would lose. Do this now, even with --script, because it
+	// needs the engines' current password, which we are about to replace.
 	if begins {
 		var forecast strings.Builder
 		captured := s

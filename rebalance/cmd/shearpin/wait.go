@@ -154,11 +154,9 @@ func (c *waitCommand) poll(
 	if c.Healthy {
 		missing = append(missing, unhealthy(status.Status)...)
 		for _, f := range trouble.Managers(status.Managers) {
-			// Only critical findings make the cluster unhealthy. One manager being down is just a
-			// warning, and mustn't hold up a rolling upgrade.
-			//
-			// An empty Etcd means that the leader hasn't checked etcd yet. Until it has, every
-			// finding counts.
+			// Ignore warnings, such as one manager being down, so that they don't hold up a rolling
+			// upgrade. But if Etcd is empty, the leader hasn't run its checks yet, and the warning
+			// that says so must keep us waiting.
 			if f.Level == trouble.Critical || len(status.Managers.Etcd) == 0 {
 				missing = append(missing, f.Text)
 			}
@@ -183,9 +181,9 @@ func (c *waitCommand) poll(
 		}
 	}
 	if c.Settled {
-		// Ignore a stalled disk on the node that restarts next. Its unpersisted changes are safe if
-		// its vbuckets move to other nodes first. If they won't be moved, the rolling restart adds
-		// --healthy, which does wait for the disk.
+		// Ignore a stalled disk on the node that restarts next, because moving its vbuckets away
+		// will save its unpersisted changes. A restart in place moves nothing, so it also passes
+		// --healthy to this command, which does wait for the disk.
 		missing = append(missing, whyUnsettled(ignoringStalledDisk(status, c.Turn))...)
 	}
 	if c.also != nil {

@@ -74,19 +74,18 @@ func outOfMemoryOn(node rebalance.NodeStatus, buckets []rebalance.BucketStatus) 
 	return full
 }
 
-// forTurn removes from status.ClientProblems the problems that shouldn't keep a rolling restart or
-// upgrade from going on to the given node.
+// forTurn returns the status to check before the given node is restarted or upgraded. From
+// status.ClientProblems, it removes the problems that this node already has, and those of the
+// management port.
 //
-// The other problems remain, so that if restarting one node locks clients out of it, the next node
-// isn't restarted.
+// Other problems remain, so that a rolling restart stops once it has locked clients out of a node.
 func forTurn(status client.Status, node string) client.Status {
 	isOwn := func(p rebalance.HealthProblem) bool { return !p.IsManagement && slices.Contains(p.Nodes, node) }
 	all := status.ClientProblems
 	status.ClientProblems = slices.DeleteFunc(slices.Clone(all), func(p rebalance.HealthProblem) bool {
 		isShared := slices.ContainsFunc(all, func(own rebalance.HealthProblem) bool { return isOwn(own) && own.Kind == p.Kind })
-		// The management port has nothing to do with the node, and a restart may cure the node's
-		// own problems. If other nodes have the same kind of problem, they mustn't all wait for
-		// each other, unless it is a bad certificate: see checkCertificates.
+		// Also remove a problem that other nodes share with this one, or each of them would wait
+		// for the others to recover. Bad certificates are the exception: see [checkCertificates].
 		return p.IsManagement || isOwn(p) || (isShared && p.Kind != rebalance.ProblemCertificate)
 	})
 	return status
@@ -139,8 +138,9 @@ func checkCertificates(status client.Status, work deploy.Rolling) error {
 			nodes = lists.Union(nodes, p.Nodes)
 		}
 	}
-	// A reboot or the operator's command may fix the certificate. That only helps if a single node
-	// is affected, which then goes first.
+	// A reboot or the operator's command may fix a single node's certificate, since that node is
+	// restarted before the others. With two such nodes, one would still be broken after the first
+	// restart.
 	mayCure := len(nodes) == 1 && (work.Command != "" || work.Reboot)
 	if len(nodes) == 0 || mayCure || len(status.Members) == 1 {
 		return nil

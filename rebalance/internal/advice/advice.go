@@ -271,8 +271,8 @@ func UnfinishedRestart(out string, flags ...string) Advice {
 	if out != "" {
 		text += ", and has taken " + out + " out"
 	}
-	// The flag --run takes a shell command, which only the machines have stored. Without flags,
-	// "machines restart" fetches it from them, and prints the full command line.
+	// We can't print the full command line, because we don't know the argument of --run. A plain
+	// "machines restart" looks it up on the machines, and prints the line.
 	if slices.Contains(flags, "--run") {
 		text += ". It uses --run; if it was interrupted, this shows the command that continues it"
 		return Advice{text, command("machines restart")}

@@ -49,9 +49,8 @@ type catchUp struct {
 	hasWritten bool
 }
 
-// reading holds the recent changes of the bucket that a [catchUp] restores into, stored as a
-// temporary backup. Comparing them with the real backups reveals whether a client has written to
-// the bucket.
+// A reading is a temporary backup of the target bucket's recent changes. A [catchUp] uses it to
+// check that no client has written to that bucket.
 type reading struct {
 	entry
 	layout
@@ -326,8 +325,8 @@ func (c *catchUp) requireEqual(ctx context.Context, how comparison, backup side)
 	return result.verdict(ctx)
 }
 
-// save writes the [checkpoint] file, advancing its positions past the changes in c.target. The
-// caller must have verified that no client made any of those changes.
+// save writes the [checkpoint] file, which declares the target bucket free of client writes up to
+// the end of c.target. The caller must have verified that this is true.
 func (c *catchUp) save() error {
 	c.Checked = c.target.index.Started
 	c.TombstoneEdit = c.bucket.tombstoneEdit

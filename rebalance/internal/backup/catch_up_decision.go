@@ -149,9 +149,9 @@ type comparison uint8
 const (
 	// wholeBucket compares all documents in a bucket with all documents in a backup.
 	wholeBucket comparison = iota
-	// allWritten compares a bucket's recent changes with the changes that a [catchUp] is meant to
-	// write, and requires all of those to be present. someWritten allows some to be missing, as
-	// after an interrupted restore.
+	// allWritten and someWritten check that a bucket's changes since the [checkpoint] are the ones
+	// that a [catchUp] should write. With allWritten, none may be missing. With someWritten, some
+	// may be, as after an interrupted restore.
 	allWritten
 	someWritten
 )

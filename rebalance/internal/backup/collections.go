@@ -37,8 +37,9 @@ type destination struct {
 // prepareCollections prepares the bucket's collections to receive the documents.
 func (r *restoration) prepareCollections(ctx context.Context) (err error) {
 	var exceeded map[uint32]int64
-	// Leave out a collection's maxTTL for now if it would shorten the expiry of restored documents.
-	// Don't do so if the bucket has a maxTTL, which would apply instead, and may be lower.
+	// If a collection's maxTTL would shorten the expiry of restored documents, set it only after
+	// the restore. That works only if the bucket has no maxTTL, which would apply in the meantime
+	// and might be lower.
 	if r.maxTTL == 0 {
 		if exceeded, err = r.source.exceededLimits(ctx); err != nil {
 			return err

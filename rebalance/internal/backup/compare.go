@@ -54,11 +54,11 @@ func (c *comparer) run(ctx context.Context) error {
 	return c.match(count/keysInMemory+1, func(yield func(version) error) error { return c.each(ctx, yield) })
 }
 
-// match counts the required document versions that appear on only one side of the comparison.
+// match counts the document versions that only one side of the comparison has, ignoring those whose
+// required field is false.
 //
-// Each side has a given version at most once, so a fingerprint that turns up twice is on both
-// sides, and cancels out. To limit memory use, the fingerprints are split into partitions, which
-// are matched one at a time.
+// Each side yields a version at most once, so a version that turns up twice is on both sides. To
+// limit memory use, match works through the versions in the given number of partitions.
 func (c *comparer) match(parts int, versions func(yield func(version) error) error) error {
 	const optional, required = 0, 1
 	unmatched := map[keyHash]int{}

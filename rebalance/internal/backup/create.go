@@ -39,11 +39,12 @@ type Schedule struct {
 	// then gathers the collections from each vbucket, and renames conflicting ones so that all are
 	// saved. This requires permission to read statistics.
 	InConflict bool
-	// Emptied returns the bucket's vbuckets that were recreated empty after a data loss, until an
-	// operator acknowledges the loss. Backups that hold the lost documents are never deleted,
-	// regardless of Keep. A nil Emptied means that there are no losses.
+	// Emptied returns the bucket's vbuckets that have lost all their data, unless an operator has
+	// acknowledged the loss. Backups that hold the lost documents are exempt from deletion. A nil
+	// Emptied means that there are no losses.
 	//
-	// If known is false, every vbucket that has been recreated is assumed to have lost data.
+	// If Emptied can't tell, it returns false, and the backup checks every vbucket's failover log
+	// for signs of a loss.
 	Emptied func(ctx context.Context, uuid string) (vbs []uint16, known bool)
 }
 
@@ -142,11 +143,9 @@ type creation struct {
 	// expirations, if set, asks the nodes to stream an expired document as an expiration, rather
 	// than as an ordinary deletion.
 	expirations bool
-	// followsMoves lets the streams of an ephemeral bucket resume even if the bucket's map has
-	// changed. Without it, they restart from seqno 0, for the reason given at [vbucket.underMap].
-	//
-	// The saved positions keep the old map version, so a later run without followsMoves still
-	// restarts.
+	// followsMoves lets an incremental backup of an ephemeral bucket continue after vbuckets may
+	// have moved. It could then miss a deletion, so the next backup without followsMoves starts
+	// again from seqno 0. See [vbucket.underMap].
 	followsMoves bool
 	// inConflict allows backing up a bucket whose nodes disagree about its collections. Any
 	// warnings about the collections are gathered in the field warnings.

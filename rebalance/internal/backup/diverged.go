@@ -151,8 +151,8 @@ func (r *tailReader) close() {
 // read streams a copy's changes after seqno t.From, up to t.To. Unlike a backup, it doesn't start
 // again from seqno 0 if the engine has purged tombstones in that range.
 func (r *tailReader) read(ctx context.Context, t workercmd.Tail) iter.Seq2[mcbp.Frame, error] {
-	// IsIdle promises that the copy receives no more changes, which is true once it has left its
-	// chain. The copy can only still be in its chain if t.Whole is set and t.Open is not.
+	// IsIdle promises that the copy receives no more changes. That is certain except when a whole
+	// copy is being saved, which may still be replicating unless t.Open is set.
 	part := vbstream.Part{VB: t.VB, UUID: t.UUID, From: t.From, To: t.To, IsIdle: t.Open || !t.Whole, CannotFlush: r.cannotFlush}
 	return func(yield func(mcbp.Frame, error) bool) {
 		if err := r.connect(ctx); err != nil {

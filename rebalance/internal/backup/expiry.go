@@ -98,7 +98,7 @@ func (r *restoration) postponeLimits(ctx context.Context, exceeded map[uint32]in
 // number of seconds. It returns false if in doubt.
 //
 // The bucket must be empty, so that no other documents are affected. It must also not be the bucket
-// that was backed up, whose maxTTL may have been edited since the backup.
+// that was backed up, so that the restore doesn't undo a later change to that setting.
 func (r *restoration) mayLimitDefault(ctx context.Context, seconds int64) bool {
 	limits := maxttl.Limits{Bucket: r.maxTTL, Collections: map[uint32]int64{0: seconds}}
 	m, err := r.bucket.routes.Map(ctx)
@@ -161,8 +161,7 @@ func (r *restoration) setLimits(ctx context.Context, limits map[uint32]int64) er
 }
 
 // warnOfBucketLimit warns if the bucket's maximum TTL has shortened the expiry of restored
-// documents. A restore can postpone a collection's maximum TTL, but not the bucket's, which the
-// manager controls.
+// documents. A restore can't prevent this, because the manager controls that setting.
 func (s *source) warnOfBucketLimit(documents, seconds int64) {
 	if documents > 0 {
 		s.warnf("%d documents expire earlier than in the backup, because the bucket has a max_ttl of %d seconds; "+

@@ -205,9 +205,9 @@ func (c chain) newest() entry { return c[len(c)-1] }
 type locatedFile struct {
 	file
 	path string
-	// superseded means that a later backup read the vbucket again from seqno 0. A [catchUp] treats
-	// each change in such a file as a deletion, to remove documents that the later backup no longer
-	// has. See [changesSince].
+	// superseded means that a later backup has read the whole vbucket again, which makes this file
+	// obsolete. A [catchUp] deletes the file's keys, except those that a newer file contains. See
+	// [changesSince].
 	superseded bool
 }
 

@@ -13,10 +13,11 @@ import (
 // knowledge. A restart reverts the engine's copies to their state on disk, so a copy may lack
 // writes, or an outdated copy may be active again.
 //
-// The janitor's commands carry an ID that changes with each restart: see [worker.repairConnector].
-//
-// The commands of a vbucket move require client traffic to be enabled: see [worker.moveConnector].
-// After a restart, traffic stays disabled until the janitor has examined the copies.
+// There are two checks:
+//   - [worker.repairConnector] refuses a janitor's command if the bucket's incarnation ID has
+//     changed.
+//   - [worker.moveConnector] refuses a command of a vbucket move if client traffic is disabled, as
+//     it is from a restart until the janitor has examined the copies.
 
 // connector returns the engine connection to use for one command. The connection doesn't reconnect
 // if it breaks, so the command can't reach an engine that has restarted in the meantime.
@@ -45,11 +46,10 @@ func (w *worker) moveConnector(ctx context.Context) (engineconn.KV, error) {
 	return node, err
 }
 
-// firstReading detects an engine restart by watching the connection on which the current janitor
-// run or rebalance first read the vbucket states. A restart breaks that connection.
+// firstReading detects whether the engine has restarted since the current janitor run or rebalance
+// first read the vbucket states. It does so by watching whether that connection breaks.
 //
-// It is the fallback for commands whose [workercmd.Token] has no Load ID to detect a restart with.
-// It is safe for concurrent use.
+// It is only needed when [workercmd.Token].Load is empty. It is safe for concurrent use.
 type firstReading struct {
 	lost atomic.Pointer[<-chan struct{}]
 }

@@ -65,8 +65,8 @@ func (e *ephemeralCopies) isEphemeral(ctx context.Context, client *kv.Client) (b
 // noteBuilt tells the [snapshotTracker] that a move has just built an ephemeral copy, which is
 // complete up to the given seqno.
 //
-// Without this record, the copy would count as empty whenever it is in the middle of a snapshot.
-// The next regular poll could come too late, because the copy's active may be lost by then.
+// The engine can't tell us this later, while the copy is in the middle of a snapshot. A failover
+// before the next regular poll would then treat the copy as empty.
 func (w *worker) noteBuilt(ctx context.Context, vb uint16, reached uint64) error {
 	ctx, cancel := context.WithTimeout(ctx, w.Limits.Query)
 	defer cancel()
@@ -80,17 +80,15 @@ func (w *worker) noteBuilt(ctx context.Context, vb uint16, reached uint64) error
 	reading := w.snapshots.begin(client, dcp.Status{})
 	info, err := client.VBucketSeqno(ctx, vb)
 	if err == nil && info.SnapshotEnd == 0 && info.High >= reached {
-		// Record the copy as complete up to reached, not up to info.High. A SnapshotEnd of 0
-		// normally means that no snapshot is partly received, but a new snapshot can begin while
-		// the engine assembles its reply.
+		// Don't record info.High as complete. It may belong to a new snapshot that began while the
+		// engine was assembling its reply.
 		w.snapshots.finishBuilt(reading, vb, kv.VBucketInfo{UUID: info.UUID, HighSeqno: info.High, CompleteSeqno: reached})
 	}
 	return err
 }
 
-// nothingPersisted reports whether the copies have changes, but none on disk. An ephemeral bucket
-// with data always looks like this, so a false result saves asking the engine for the bucket's
-// type.
+// nothingPersisted reports whether the copies have changes, but none on disk. It is a cheap first
+// test of whether the bucket may be ephemeral.
 func nothingPersisted(copies map[uint16]kv.VBucketInfo) (changed bool) {
 	for _, info := range copies {
 		if info.PersistedSeqno > 0 {

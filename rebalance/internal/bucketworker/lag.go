@@ -23,11 +23,11 @@ import (
 // lagInterval is the time between two polls, and their timeout.
 const lagInterval = 2 * time.Second
 
-// lagOffset is how long after the manager polls the worker that the worker polls its producers.
-// Both poll every [lagInterval], at fixed ticks of the clock.
+// lagOffset is the delay between the manager's poll of the worker and the worker's poll of its
+// producers. Both poll every [lagInterval], at fixed ticks of the clock.
 //
-// If a producer misses one poll, its last answer is 2*lagInterval - lagOffset old when the manager
-// next asks. That exceeds [minLag], so the manager notices at once.
+// The value is chosen so that a producer that misses a single poll already exceeds [minLag] when
+// the manager next asks.
 const lagOffset = 750 * time.Millisecond
 
 // minLag is the smallest lag that is reported. A smaller lag mostly reflects the time since the
@@ -154,9 +154,9 @@ func (p *producer) poll(ctx context.Context) (asked time.Time, seqnos []mcbp.VBS
 		return asked, nil, err
 	}
 	defer func() {
-		// Reconnect after two timeouts in a row, because the connection may be stuck for good. One
-		// timeout may just mean a slow network. Reconnecting then would skip the data queued on the
-		// connection, and make the network look healthy to the manager.
+		// Reconnect after two timeouts in a row, because the connection may be stuck for good. A
+		// single timeout may just mean a slow network, and a fresh connection would hide that
+		// problem from the manager.
 		timedOut := err != nil && ctx.Err() != nil
 		if timedOut && p.timedOut {
 			p.Reset()

@@ -16,8 +16,8 @@ type machine struct {
 	// The field preparing is the next epoch, which begins once the commands of older epochs have
 	// ended. It is 0 if no epoch is being prepared.
 	preparing uint64
-	// The field settled is set once the [dcp.Manager] has been told of the next epoch, and so
-	// refuses requests from older ones.
+	// The field settled is set once the [dcp.Manager] has switched to the epoch that is being
+	// prepared, and no longer accepts requests from older epochs.
 	settled bool
 	waiting []int // callers waiting for the epoch that is being prepared
 	// suspended means that the manager that began the current epoch is gone, so its commands are

@@ -64,8 +64,8 @@ func (r *Record) read(ctx context.Context, handle Replications, flights bool) {
 		return
 	}
 	for i, link := range r.Status.Links {
-		// Flight fails if the replication is down. Ignore that, because the link's LastError then
-		// includes the events.
+		// Fetch the link's recent events. This fails if the replication is down, but the link's
+		// LastError includes those events in that case.
 		r.Flights[i], _ = handle.Flight(ctx, link.Producer, link.Conn)
 	}
 }

@@ -10,26 +10,22 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
-// This file works out how far each replica is complete, which means up to which seqno it has whole
-// DCP snapshots. For a replica in the middle of a snapshot, the engine only reports this for the
-// data on disk, which may be many seconds behind. An ephemeral replica would count as empty.
+// This file works out each replica's complete seqno: the end of the last DCP snapshot that it has
+// received in full. While a snapshot is arriving, the engine only reports that seqno for the data
+// on disk. This may be many seconds old, and is 0 in an ephemeral bucket.
 //
-// The previous query of the engine gives two better bounds:
+// The previous query of the engine gives two better lower bounds:
 //
-//  1. The replica is still complete up to the seqno at which it was complete then.
-//  2. If the replica has since reached the end of the snapshot that it was then receiving, it is
-//     complete up to that end.
+//  1. The replica's complete seqno at that time.
+//  2. The end of the snapshot that it was then receiving, if it has since reached that end.
 //
 // Both bounds require that the engine hasn't restarted, so the two queries must use the same
-// connection. Nor may the copy have been deleted or rolled back in between. That is tracked for
-// each vbucket, because a rebalance keeps deleting other copies.
+// connection. The copy also must not have been deleted or rolled back in between.
 //
-// The second bound also requires that the snapshot's marker and all its changes came over the same
-// stream. A new stream replaces the rest of the snapshot with a longer one, but the engine reports
-// the old end until the new marker arrives.
+// The second bound also requires that the whole snapshot came over one stream. After a reconnect,
+// the engine may briefly report the end of a snapshot that will never be finished.
 //
-// The bounds use only what the engine has applied, because frames that were sent to it may still be
-// in a socket's buffer.
+// Frames that we have relayed give no bound, because the engine may not have applied them yet.
 
 // snapshotReading is the result of one query for the states and seqnos of a node's copies. It also
 // notes the state of their streams at that time, so that it can be compared with a later query.
@@ -75,8 +71,8 @@ type snapshotTracker struct {
 	ended  uint64
 	resets map[uint16]*copyResets
 	last   *snapshotReading
-	// The field built has the state of each copy that a move has built, as queried just after the
-	// build. An entry may be newer than the field last.
+	// The field built holds an extra reading for each copy that a move has built, taken just after
+	// the build. It covers the time until the next regular query.
 	built map[uint16]*snapshotReading
 }
 
@@ -141,8 +137,9 @@ func (t *snapshotTracker) begin(client *kv.Client, status dcp.Status) *snapshotR
 	return r
 }
 
-// finish completes r with the copies that the engine has reported, and keeps r for the next
-// comparison. It raises each copy's CompleteSeqno in place, as far as earlier queries justify.
+// finish stores the engine's reply in r, and makes r the latest reading. It raises a copy's
+// CompleteSeqno in place if an earlier reading proves a higher value, by the rules at the top of
+// this file.
 //
 // The status must be fetched after the engine's reply, so that it includes any stream that was
 // requested during the query.

@@ -20,8 +20,8 @@ import (
 // A vbucket whose stream has crashed a connection before is quarantined. Its stream is normally
 // only scheduled to open later, and openStreams doesn't wait for it.
 func (w *worker) openStreams(ctx context.Context, r workercmd.OpenStreams) error {
-	// Ignore the quarantine if rollbacks are allowed. The janitor has allowed them after comparing
-	// the copies, and that comparison could be out of date when the quarantine ends.
+	// If rollbacks are allowed, open all streams now, even those that have crashed a connection.
+	// The janitor's decision to allow a rollback could be out of date later.
 	if !r.Resume {
 		return w.replications.RollBack(ctx, r.Epoch, r.Owner, r.Streams)
 	}
@@ -31,9 +31,9 @@ func (w *worker) openStreams(ctx context.Context, r workercmd.OpenStreams) error
 	}
 	for _, link := range status.Links {
 		if errors.Is(link.LastError, mcbp.StatusTemporaryFailure) {
-			// One end of this connection wasn't accepting clients yet after a restart, but the
-			// janitor has enabled traffic by now. We don't know which end, so report both as
-			// reachable, which makes the replication retry at once.
+			// One of the two engines refused this connection because it wasn't ready after a
+			// restart. The janitor has enabled its traffic by now, so retry at once. We don't know
+			// which engine it was, so report both as being back.
 			w.replications.Returned(link.Producer)
 			w.replications.Returned(w.node)
 		}
@@ -41,8 +41,9 @@ func (w *worker) openStreams(ctx context.Context, r workercmd.OpenStreams) error
 	now, quarantined := map[uint16]string{}, map[uint16]string{}
 	for vb, producer := range r.Streams {
 		_, kept := status.KeptApart[vb]
-		// A stream that is known to need a rollback is requested despite its quarantine. The
-		// request will be refused, which tells the janitor to compare the copies again.
+		// Put off a stream that has crashed a connection, unless it is known to need a rollback. In
+		// that case the janitor must get the [dcp.RollbackRefused] error now, so that it compares
+		// the copies again.
 		_, held := status.Held[vb]
 		if kept && !held {
 			quarantined[vb] = producer
@@ -71,8 +72,8 @@ func (w *worker) openStreams(ctx context.Context, r workercmd.OpenStreams) error
 // After r.ConnectTimeout, streams whose producer can't be reached are reported as failed, although
 // the attempts to open them continue.
 //
-// Streams that have a connection are awaited for longer. The next janitor run or rebalance resets
-// any connection whose streams are still opening, even if it is merely slow.
+// The timeout doesn't apply to the other streams. If resume returned while they were still opening,
+// the next janitor run or rebalance would reset their connections.
 func (w *worker) resume(ctx context.Context, r workercmd.OpenStreams, streams map[uint16]string) error {
 	if r.ConnectTimeout == 0 {
 		return w.replications.Resume(ctx, r.Epoch, r.Owner, streams)

@@ -173,8 +173,8 @@ func (w *worker) readPersisted(ctx context.Context) map[uint16]uint64 {
 		}
 	})
 	if err != nil {
-		// Just log the error, because this poll only lets a [queuedWait] end early. Each one still
-		// sends its own request once a connection is free, and reports any error from that.
+		// Just log the error, because this poll is only a shortcut. Every [queuedWait] also sends
+		// its own request once a connection is free, and reports any error then.
 		w.log.Debug("persisted_seqnos_not_read", "err", err)
 		return nil
 	}

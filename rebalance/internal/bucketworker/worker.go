@@ -106,9 +106,8 @@ func until(ctx, other context.Context) (both context.Context, cancel func()) {
 	}
 }
 
-// sendFenced connects to the node and calls f, which sends a request. The second context, fence, is
-// cancelled when the command is no longer wanted. That keeps f from starting, but doesn't interrupt
-// it.
+// sendFenced connects to the node and calls f, which sends a request. Cancelling the context named
+// fence keeps f from starting, but doesn't interrupt it.
 func sendFenced(ctx, fence context.Context, connect connector, timeout time.Duration, f func(context.Context, engineconn.KV) error) error {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()

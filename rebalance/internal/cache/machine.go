@@ -15,11 +15,12 @@ import (
 // age becomes [settings.CacheAges][i].
 var tombstonePercents = [len(settings.CacheAges)]uint64{0, 6, 8, 10, 12, 16}
 
-// pinnedPerTombstone is how many bytes of pinned documents count as one byte of tombstones in
-// [tombstonePercents]. With a top threshold of 16 %, they may fill about half of the quota.
+// pinnedPerTombstone weighs memory that durable writes hold on to. A durable write pins its
+// document in memory until the prepare is purged, so a shorter purge age frees these documents as
+// well as tombstones.
 //
-// A durable write pins its document in memory until the prepare is purged, so a shorter purge age
-// frees these documents too. They weigh less than tombstones because clients can still read them.
+// For [tombstonePercents], this many pinned bytes count as one byte of tombstones. They weigh less
+// because clients can still read the documents.
 const pinnedPerTombstone = 3
 
 // Watermarks are percentages of the quota. The defaults are those of the engines.
@@ -38,16 +39,16 @@ const (
 	// away while the age was up, the cache would be stuck with an age that is too long for its
 	// load.
 	lengthenAfter = 10 * time.Minute
-	// crowdedAfter is how long a node's replicas may exceed its quota before we force evictions on
-	// the nodes that it replicates from. The delay, two health checks, lets deletions that are
-	// already on their way arrive. A completely full node gets no delay.
+	// crowdedAfter is how long a node's replicas may exceed its quota before we force their actives
+	// to evict documents. Ephemeral replicas only shrink when such evictions reach them as
+	// deletions. The delay lets earlier deletions arrive, and is skipped if the node is full.
 	crowdedAfter = 3 * time.Second
 	// reactionTime is how long to wait for the effect of a change. It allows for the engine, which
 	// checks its watermarks every 5 s, plus one health check.
 	reactionTime = 8 * time.Second
-	// raiseAfter is the delay between the steps that return a node's watermarks to their defaults,
-	// after we have lowered them to force evictions. The delay only counts while all nodes that it
-	// replicates to have enough memory.
+	// raiseAfter is the delay between the steps that return a node's lowered watermarks to their
+	// defaults. The delay only runs while the nodes that hold this node's replicas have enough
+	// memory.
 	raiseAfter = 30 * time.Second
 )
 
@@ -103,9 +104,8 @@ type nodeState struct {
 	// The field roomy is the last time that [facts.isCrowded] found the node to have enough memory
 	// for its replicas.
 	roomy time.Time
-	// The field relieved is when this node's producers were last made to evict documents. Their
-	// evictions arrive here as deletions, which free memory. The field items is this node's
-	// document count at that time.
+	// The field relieved is when [nodeState.requestEviction] last returned true, and the field
+	// items is the node's document count at that time.
 	relieved time.Time
 	items    uint64
 	// extended is when the node's quota was last raised. isExtended is true until the quota has
@@ -165,9 +165,9 @@ func (f facts) isCrowded(memory health.Memory) bool {
 	return memory.Ephemeral.Unevictable > f.quota/100*defaultHigh && !memory.IsFullOfTombstones() && !memory.IsFullOfPrepares()
 }
 
-// requestEviction reports whether the producers of a node whose replicas exceed its quota should
-// evict documents now. In an ephemeral bucket, evictions are replicated as deletions, so they
-// shrink the replicas.
+// requestEviction is called when a node's replicas exceed its quota. It reports whether their
+// actives should evict documents now. In an ephemeral bucket, evictions are replicated as
+// deletions, so they shrink the replicas.
 //
 // It returns false until the previous deletions have arrived. Otherwise a broken replication would
 // cause one eviction after another, until the bucket was empty.

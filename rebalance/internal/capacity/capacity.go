@@ -182,11 +182,11 @@ func (b *Bucket) memory(node string, has Node, g growth) (r cluster.NodeRoom, gr
 	return r, max(needs, g.memory) > 0 || !g.known
 }
 
-// evictions estimates how many documents an ephemeral bucket will delete to bring a node down to
-// its low watermark.
+// evictions estimates a node's share of the documents that an ephemeral bucket will delete to get
+// down to its low watermark.
 //
-// The results for all nodes are added up, and a deletion affects every copy of a vbucket. To count
-// each document once, a node with one of three copies counts a third of the documents.
+// Each document is split evenly among the nodes that have a copy of it, so that the sum over all
+// nodes counts it once.
 func (b *Bucket) evictions(node string, m health.Memory, needed uint64) uint64 {
 	var documents float64
 	for vb, chain := range b.Target {

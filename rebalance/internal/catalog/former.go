@@ -9,8 +9,8 @@ import (
 )
 
 // These constants limit how many [FormerAgent] and [FormerEngine] records are kept, for each node
-// and in total. A record is normally removed once the old address has been reached, so those of
-// dead machines would otherwise pile up.
+// and in total. A record normally stays until we manage to contact that agent or engine, so the
+// records of dead machines would otherwise pile up.
 const maxFormersPerNode, maxFormers = 4, 256
 
 // FormerAgent is an agent that may not have been notified yet that its node no longer uses it.

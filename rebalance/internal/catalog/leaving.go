@@ -32,9 +32,9 @@ func (l Leaving) Emptying() []string {
 	return l.Nodes
 }
 
-// From returns the nodes that the given bucket should be moved off. It returns nil if the rebalance
-// doesn't cover the bucket. It also returns nil until the bucket's servers include every node in
-// Keep, since those nodes are to receive the data.
+// From returns the nodes that the given bucket should be moved off, or nil if l doesn't cover the
+// bucket. It also returns nil if a node in l.Keep isn't yet among the bucket's servers, because the
+// data couldn't go where the operator intended.
 func (l Leaving) From(bucket string, servers []string) []string {
 	if (len(l.Buckets) > 0 && !slices.Contains(l.Buckets, bucket)) || len(lists.Exclude(l.Keep, servers...)) > 0 {
 		return nil

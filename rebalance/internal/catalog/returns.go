@@ -22,11 +22,10 @@ type PendingReturn struct {
 	// Planned means that the node was failed over because of a planned shutdown, rather than a
 	// failure.
 	Planned bool `json:"planned,omitempty"`
-	// Without lists the buckets to skip when the node is added back: those that it wasn't serving,
-	// those that its failover skipped, and those that it has already rejoined.
+	// The Without field lists the buckets to skip when the node is added back: those that it wasn't
+	// serving, those that its failover skipped, and those that it has already rejoined.
 	//
-	// Downgrading the manager is safe, because every release that adds nodes back automatically
-	// respects this list.
+	// Every release that adds nodes back automatically respects this list.
 	Without []string `json:"without,omitempty"`
 	// Emptied lists the ephemeral buckets whose data on the node is gone because its engine has
 	// exited. There is no point in waiting for the node to recover their lost writes.
@@ -41,11 +40,9 @@ type PendingReturn struct {
 	Known []time.Time `json:"known,omitempty"`
 }
 
-// Precedes reports whether the node was failed over before the data loss or [cluster.SavedChanges]
-// with the given timestamp.
-//
-// The timestamp may come from another manager's clock, so Precedes doesn't compare times. It checks
-// p.Known, which lists the events that were on record at the failover.
+// Precedes reports whether the node was failed over before a data loss or [cluster.SavedChanges].
+// The timestamp only identifies that event, because managers' clocks may differ. An event counts as
+// later if it is missing from p.Known, the list of events on record at the failover.
 func (p PendingReturn) Precedes(at time.Time) bool { return !slices.ContainsFunc(p.Known, at.Equal) }
 
 // pastFailover is an automatic failover or a crash of a node.
@@ -77,12 +74,9 @@ func (h *Healing) SetReturn(pending PendingReturn) {
 	h.Returns = append(slices.Clip(h.Returns), pending)
 }
 
-// AwaitedBy returns the failed-over nodes that haven't been removed from the given bucket, and may
-// safely serve it when they come back. There are two cases:
-//
-//   - The bucket couldn't be failed over safely, so it has kept its map.
-//   - The bucket is ephemeral and the node's engine has exited, so the node has no outdated data to
-//     serve.
+// AwaitedBy returns the failed-over nodes that the given bucket still uses, and that may safely
+// serve it when they come back. That is safe if the failover skipped the bucket, or if the bucket
+// is ephemeral and the node has no outdated data left.
 func (h *Healing) AwaitedBy(doc store.BucketDoc, failedOver []string) []string {
 	return lists.Keep(failedOver, func(node string) bool {
 		p := h.Return(node)

@@ -111,8 +111,9 @@ type settlingStore struct {
 // by an entry with a nil value and revision 0.
 type attempt struct {
 	before store.Entry
-	// values holds the new values of the running and failed writes. The store may apply a write
-	// even after the call has failed, so a value stays listed until that is no longer possible.
+	// values holds the values of the running and failed writes, so that we can recognise one that
+	// the store has applied. A failed write stays listed for as long as the store might still apply
+	// it.
 	values [][]byte
 	// restored is the revision at which we wrote the key's old value back, in case the store had
 	// applied a write despite returning an error. It is 0 if we haven't done so.
@@ -362,9 +363,9 @@ func (s *settlingStore) settleKey(ctx context.Context, key string) error {
 		if !a.flushed.IsZero() {
 			return nil
 		}
-		// The old value couldn't be written again, because there is none or the store is full. Send
-		// a deletion with an impossible revision, whose refusal shows that the store has processed
-		// the earlier requests. As a precaution, later calls keep checking the key.
+		// We couldn't block late writes by giving the key a new revision, because the key doesn't
+		// exist or the store is full. Instead, send a deletion that is bound to be refused. Its
+		// reply shows that the store has finished processing our failed writes.
 		if err := s.guardedStore.Delete(ctx, key, math.MaxInt64); err != nil && !isMismatch(err) {
 			return err
 		}

@@ -39,12 +39,11 @@ func judgeChain(presented []*x509.Certificate, own *tls.Config, port Port, now t
 	first := certchain.FirstToExpire(chains)
 	r := result{first: certificate{name(first.Subject), first.NotAfter, certchain.Fingerprint(first)}}
 
-	// An issuer that we don't know may still be one that clients trust. That is plausible if no CAs
-	// are configured, or if this is the management port, because the configured CAs are meant for
-	// the engines' ports.
+	// If we may lack the CA that clients trust, an unknown issuer makes the check inconclusive
+	// instead of failing it. The configured CAs, if any, are only meant for the engines' ports.
 	mayLackCA := own.RootCAs == nil || port.IsManagement
-	// Clients that trust a newer root than we do can skip an expired cross-certificate. So if we
-	// may lack their root, an expired intermediate certificate doesn't prove that they would fail.
+	// Clients may trust a root that we lack, and so bypass an expired intermediate certificate. In
+	// that case only an expired leaf proves that they would fail.
 	maySkipIssuer := mayLackCA && !isTrusted && !now.After(leaf.NotAfter)
 	hasExpired := now.After(r.first.expires)
 	wrongName := checkName(leaf, port.Addr, own.ServerName)

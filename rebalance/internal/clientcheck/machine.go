@@ -23,14 +23,14 @@ import (
 const (
 	// interval is the usual time between two attempts on one port.
 	interval = 30 * time.Second
-	// shortInterval is the time before a failed attempt to connect is repeated, if the result is
-	// urgent. That is so in three cases:
+	// shortInterval replaces the usual interval after a failed attempt, if the next result is
+	// urgent:
 	//
-	//   - The port is reported as faulty, and the report should end soon after the port recovers.
+	//   - The port is reported as faulty, and the report should end soon after it recovers.
 	//   - The port hasn't worked since this manager became the leader, so the previous leader may
 	//     have been reporting a fault.
-	//   - The port hasn't worked since its node came up, so a rolling restart may have to be
-	//     halted.
+	//   - The port hasn't worked since its node came up. A rolling restart must learn of that
+	//     before it goes on to the next node.
 	shortInterval = 5 * time.Second
 	// maxFailures is how many attempts to connect to a port must fail in a row before the port is
 	// reported as faulty.

@@ -153,13 +153,13 @@ func (r *round) save(ctx context.Context, next Record) error {
 
 // send delivers the manifest to the nodes, and records which servers now have it.
 //
-// If the first node rejects the manifest, send may stop there, and then returns true. It does so if
-// another writer has changed that node's manifest, or if the caller has marked the change as
-// tentative, meaning that it can still be undone.
+// It tries the first node on its own. If another writer has got there first, or if that node
+// refuses a tentative change, send returns true without trying the rest. The caller can then still
+// undo the change.
 func (r *round) send(ctx context.Context, writes []Write, tentative bool) (rejected bool, err error) {
 	if c := r.record.Conflict; c != nil {
-		// The manifest must not be sent during a conflict. Just give restarted servers their own
-		// manifests back.
+		// The stored manifest must not be sent during a conflict. But an engine forgets its
+		// manifest when it restarts, so resend the one that it had before.
 		r.bucket.Write(ctx, r.writesAfterRestart()) // the next round repeats any write that fails
 		return false, incomplete(c)
 	}
@@ -263,9 +263,8 @@ func (r *round) commit(ctx context.Context, p plan) (undone *plan, err error) {
 	tentative := p.creates || p.modifies
 	rejected, err := r.send(ctx, p.writes, tentative)
 	refusal, isRefused := errors.AsType[*NodeRefusal](err)
-	// A change of settings can always be undone, but a creation only while no server has the new
-	// scope or collection. If rejected is true, the first node has turned the manifest down, and
-	// the others were never sent it.
+	// A change of settings can always be undone. A creation can be undone only if no server has
+	// accepted it, which is the case if send stopped at the first node.
 	canUndo := rejected || p.modifies
 	switch {
 	case isRefused && canUndo:

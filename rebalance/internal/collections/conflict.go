@@ -32,7 +32,8 @@ type Version struct {
 	// had it.
 	Nodes []string `json:"nodes,omitempty"`
 	// Dropped means that the scope or collection no longer exists. Its ID must never be sent to the
-	// servers in Nodes again, because a replica that has missed the drop could crash its engine.
+	// servers in Nodes again. If a replica there has missed the drop, a second creation with the
+	// same ID can crash the engine.
 	Dropped bool `json:"dropped,omitempty"`
 }
 
@@ -60,8 +61,8 @@ func (c *Conflict) CanKeep(i int) bool {
 	if own.Dropped || c.HasDroppedScope() {
 		return false
 	}
-	// A server must never be sent an ID that it has dropped. So if the two share an ID, c[i] can
-	// only be kept if no server has had the other one.
+	// If both entries have the same ID, a server that drops the other entry can never be given that
+	// ID again. So c[i] can only be kept if no server has had the other entry.
 	hasDifferentID := own.number() != other.number()
 	isOtherOnlyStored := len(other.Nodes) == 0
 	return hasDifferentID || isOtherOnlyStored
@@ -75,7 +76,8 @@ func (r Record) LostWithout(leaving, staying []string) (lost Version, exists boo
 		has := func(node string) bool { return slices.Contains(v.Nodes, node) }
 		lacks := func(node string) bool { return !has(node) }
 		isOnALeavingServer := !v.Dropped && slices.ContainsFunc(leaving, has)
-		// A promoted replica drops the collections that its own node's manifest lacks.
+		// The documents are lost if they move from a leaving server to one that lacks the
+		// collection, because that server drops the collection when it promotes its replica.
 		if isOnALeavingServer && slices.ContainsFunc(staying, lacks) {
 			return v, true
 		}
@@ -151,11 +153,11 @@ func (f facts) conflictOfScope(m Manifest, droppedScopes map[Key][]string) *Conf
 	return nil
 }
 
-// predecessors returns the dropped scopes and collections that had an ID which m gives to another
-// name. That happens when two writers, unaware of each other, have chosen the same ID.
+// predecessors returns the dropped scopes and collections whose IDs the given manifest reuses for
+// other names. That happens when two writers, unaware of each other, have chosen the same ID.
 //
-// Each result lists the servers that had the old name. They must not be sent m, because a server
-// must never see one ID under two names.
+// Each result lists the servers that had the old name. They must not be sent the manifest, because
+// a server must never see one ID under two names.
 func (f facts) predecessors(m Manifest) (versions []Version) {
 	known := Manifest{Entries: map[Key]Settings{}}
 	for _, its := range f.manifests() {
@@ -164,8 +166,8 @@ func (f facts) predecessors(m Manifest) (versions []Version) {
 	for k := range f.record.changed {
 		known.Entries[k] = Settings{}
 	}
-	// Keep all the servers that [Record.unshared] lists, even failed-over ones. Their scopes and
-	// collections may live on in the replicas that were promoted on other nodes.
+	// The results must list even the failed-over servers from [Record.unshared]. Their scopes and
+	// collections may live on in replicas that were promoted on other nodes.
 	recorded := map[Key][]string{}
 	for _, v := range f.record.unshared {
 		known.Entries[v.Key], recorded[v.Key] = Settings{}, v.Nodes
@@ -179,9 +181,8 @@ func (f facts) predecessors(m Manifest) (versions []Version) {
 				tookDrop = append(tookDrop, server)
 			}
 		}
-		// Assume that a server which has received the drop of k once had k. The exception is a
-		// server that uses k's ID for the name in m, because a server never gets one ID under two
-		// names.
+		// Assume that these servers had the old name before it was dropped. Exclude those that have
+		// the new name, because no server ever gets one ID under two names.
 		tookDrop = lists.Exclude(tookDrop, f.holders(successors[k.number()])...)
 		if nodes := lists.Union(recorded[k], f.holders(k), tookDrop); len(nodes) > 0 {
 			slices.Sort(nodes)
@@ -191,8 +192,8 @@ func (f facts) predecessors(m Manifest) (versions []Version) {
 	return versions
 }
 
-// unshared returns the scopes and collections in m that the store or some server lacks, followed by
-// the result of [facts.predecessors]. The list is kept in [Record.unshared] during a [Conflict].
+// unshared computes the value of [Record.unshared] during a [Conflict]. It lists the scopes and
+// collections in m that the store or some server lacks, and the dropped ones whose IDs m reuses.
 func (f facts) unshared(m Manifest, droppedScopes map[Key][]string) (versions []Version) {
 	for _, k := range m.Keys() {
 		nodes := f.holders(k)
@@ -211,9 +212,8 @@ func (f facts) unshared(m Manifest, droppedScopes map[Key][]string) (versions []
 func (f facts) stillExists(v Version) bool {
 	isPredecessor := func(old Version) bool { return old.Dropped && old.number() == v.number() }
 	hasHolder := len(f.holders(v.Key)) > 0
-	// If v's ID was also used for a dropped name, assume that v exists even if we don't see it. We
-	// only read one vbucket per server, and a failover can leave a server with some vbuckets that
-	// have the old name and others that have v.
+	// If the entry reuses the ID of a dropped one, assume that it still exists. After a failover, a
+	// server's vbuckets may disagree about that ID, and we only read one of them.
 	hasPredecessor := slices.ContainsFunc(f.record.unshared, isPredecessor)
 	return !v.Dropped && (hasHolder || hasPredecessor)
 }
@@ -222,9 +222,9 @@ func (f facts) stillExists(v Version) bool {
 // answered.
 func (f facts) holders(k Key) (nodes []string) {
 	for _, n := range f.servers {
-		// The one vbucket that we read may lack k although the server's other vbuckets have it, as
-		// can happen after a failover. So also count a server whose engine lists k, if the stored
-		// record confirms that the server had k.
+		// The method holds looks at just one of the server's vbuckets, and after a failover the
+		// others may differ. So also count the server if its engine and the stored record agree
+		// that it has had the entry.
 		mayBeOnOtherCopies := n.Manifest.has(k) && f.record.wasOn(n.Name, k)
 		if n.holds(k) || mayBeOnOtherCopies {
 			nodes = append(nodes, n.Name)

@@ -127,9 +127,9 @@ func decide(f facts, edit Edit) (plan, error) {
 	return p, nil
 }
 
-// maxMissed is how many changed scopes and collections a server may miss before new creations are
-// refused. It bounds [Record.changed], which grows while a server is down. The limit leaves room
-// for a restore that replaces every scope and collection of a full bucket.
+// maxMissed is how many scopes and collections may change while a server is down, before further
+// creations are refused. It bounds the size of [Record.changed]. It is large enough for a restore
+// to replace [maxEntries] collections.
 const maxMissed = 2*maxEntries + 100
 
 // decideChange is like [decide], but for a change that a user has requested. While the servers
@@ -175,9 +175,9 @@ func decideUndo(f facts, refused plan) (plan, error) {
 		}
 		return nil
 	})
-	// decide has recorded the removals above as drops, but nobody has asked for a drop, so delete
-	// those records. An unreachable server may have created these scopes or collections after all,
-	// and they should then be kept when it returns.
+	// Don't record the undone creations as drops, because nobody has asked to drop them. If an
+	// unreachable server did carry out a creation, the entry should be kept when that server
+	// returns.
 	for _, k := range withdrawn {
 		delete(p.record.changed, k)
 	}
@@ -219,8 +219,8 @@ func (f facts) existingUID(m Manifest) (uid uint64, exists bool) {
 	all := f.manifests()
 	m.UID = slices.MaxFunc(all, func(a, b Manifest) int { return cmp.Compare(a.UID, b.UID) }).UID
 	isContested := slices.ContainsFunc(all, func(other Manifest) bool { return other.UID == m.UID && !other.HasContentsOf(m) })
-	// Only reuse a uid that the store or an engine has. Vbuckets don't report all settings, so a
-	// manifest that was only read from a vbucket can't be fully compared with m.
+	// The store or an engine must have a manifest with this uid. A vbucket's manifest isn't enough:
+	// it omits some settings, so we can't be sure that its contents are the same.
 	isKnown := f.record.UID == m.UID || slices.ContainsFunc(f.servers, func(n Node) bool { return n.Manifest.UID == m.UID })
 	reusesIDs := m.nextUID() < f.nextUID()
 	return m.UID, isKnown && !isContested && !reusesIDs

@@ -34,8 +34,8 @@ func (c *Config) TrustManagers() (*tls.Config, error) {
 	}
 	trusted.VerifyConnection = func(server tls.ConnectionState) error {
 		leaf := server.PeerCertificates[0]
-		// The subject isn't enough, because a node's name could give its agent the same subject.
-		// Agents' certificates contain a URI, so require that there is none.
+		// Accept another manager's certificate, which has the same subject as ours. An agent's
+		// could have that subject too, but would contain a URI.
 		if _, err := leaf.Verify(x509.VerifyOptions{Roots: authorities}); err == nil &&
 			len(leaf.URIs) == 0 && leaf.Subject.String() == own[0].Subject.String() {
 			return nil

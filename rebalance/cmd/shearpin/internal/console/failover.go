@@ -60,9 +60,8 @@ func (c *Console) CheckedFailover(f client.Failover) {
 // CheckedGracefulFailover prints what a graceful failover would do.
 func (c *Console) CheckedGracefulFailover(f client.Failover) {
 	for i := range f.Buckets {
-		// Clear NotDurable to suppress the message that keys with a pending durable write can't be
-		// read, which isn't true after a graceful failover. f.Warning still says how many vbuckets
-		// can't take durable writes.
+		// A non-zero NotDurable would print a warning about unreadable keys, which doesn't apply to
+		// a graceful failover. The count is still reported in f.Warning.
 		f.Buckets[i].NotDurable = 0
 	}
 	c.CheckedFailover(f)

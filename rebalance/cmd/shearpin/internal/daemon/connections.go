@@ -104,14 +104,12 @@ func fitConnections(settings object, openFiles uint64) (warning string) {
 	}
 	all, system := room, min(countOr(settings["system_connections"], defaultSystemConnections), room/2)
 	if room < openFiles/2 {
-		// The daemon reserves a fixed number of file descriptors for its own use. With a limit on
-		// open files this low, the reserve leaves too few for connections. But the daemon ignores
-		// max_connections if that value plus the reserve exceeds the limit.
-		//
-		// So defeat that check with a max_connections so large that the sum overflows.
+		// We need a max_connections that cuts into the file descriptors which the daemon reserves
+		// for itself. The daemon ignores the setting if it exceeds the limit on open files once the
+		// reserve is added. So choose a value for which that addition overflows.
 		all = math.MaxUint64 - reservedForFiles + 1
-		// Clients get the difference between the two settings, so their limit is still sensible.
-		// The system ports end up unlimited.
+		// This sets the real limit for clients, which is max_connections minus system_connections.
+		// The system ports are left unlimited.
 		system = all - min(wanted, openFiles/4)
 	}
 	settings["max_connections"], settings["system_connections"] = all, system

@@ -72,8 +72,8 @@ func (c *Config) changeGate(change func(gate) gate) error {
 	return c.writePrivileges(all.Privileges, change(c.readGate()))
 }
 
-// afterRestart returns the [gate] to use when the engine starts again. The result closes all of g's
-// buckets to applications.
+// afterRestart returns the [gate] for the engine's next start, which denies applications access to
+// all buckets that g lists.
 func (g gate) afterRestart() gate {
 	if len(g.Closed)+len(g.Open) == 0 {
 		return g
@@ -130,9 +130,8 @@ func (k *Keeper) openBuckets(ctx context.Context) error {
 	if k.client == nil {
 		return nil
 	}
-	// The list of closed buckets in k.gate is only valid until the engine restarts. To be sure that
-	// it matches the engine's answers, read it after connecting and before querying. A restart in
-	// between would break the connection, and the queries would fail.
+	// Read the [gate] after connecting, and before listing the buckets. An engine restart rewrites
+	// the gate, but also breaks the connection, so an outdated gate can't be used by mistake.
 	if k.gate == nil {
 		k.gate = new(k.config.Load().readGate())
 	}

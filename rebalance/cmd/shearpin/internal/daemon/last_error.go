@@ -56,9 +56,8 @@ func errorIn(line string) string {
 	return strings.TrimSpace(text)
 }
 
-// record saves an error that the daemon has logged, so that it can later explain why the daemon
-// exited. Errors about creating a bucket would be misleading explanations, so record drops them or
-// saves them in a separate file.
+// record saves an error from the daemon's log, as a possible explanation in case the daemon exits.
+// Errors about creating a bucket don't explain an exit, so they are not saved with the others.
 func record(folder, text string) error {
 	switch {
 	case strings.Contains(text, "Create bucket"): // the answer's status says the same: usually that the bucket exists

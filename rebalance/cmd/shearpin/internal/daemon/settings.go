@@ -164,8 +164,8 @@ func merge(defaults, given object) object {
 // the secret is normally derived from the cluster's password.
 func (c *Config) fallbackSalt(keeperPassword string) []byte {
 	secret := keeperPassword
-	// Anybody can obtain a fake salt and test password guesses against it. So if the cluster's
-	// password is short, use the random keeperPassword, although that differs between nodes.
+	// The salts are public, so an attacker could use them to test guesses at the secret. If the
+	// cluster's password is too short to resist that, use the random keeperPassword.
 	if len(c.Passwords[0]) >= len(keeperPassword) {
 		secret = c.Passwords[0]
 	}

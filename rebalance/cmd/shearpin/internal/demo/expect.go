@@ -23,8 +23,8 @@ type observations struct {
 	// reports are those of the rebalances, in order.
 	reports []*rebalance.Report
 	fault   *fault.Record
-	// The field reported is the time at which the demo received the report of the rebalance into
-	// which it had injected the fault.
+	// The field reported is the time when the rebalance with the injected fault returned its
+	// report.
 	reported time.Time
 	// replaced describes how the manager was replaced; it is nil if the manager wasn't replaced.
 	replaced *replacement
@@ -72,9 +72,9 @@ type expectation struct {
 	// If fails is true, the fault must make the first rebalance fail. The janitor must then repair
 	// the cluster, and a second rebalance must complete.
 	fails bool
-	// If restarts is true, the demo expects a consumer connection to restart at least once. Set it
-	// for faults that make a connection crash where the demo can't observe the crash. Otherwise set
-	// firstExit, which also expects a restart. If neither is set, any restart is an error.
+	// If restarts is true, a consumer connection must restart at least once. It is for faults whose
+	// crash the demo can't observe, and which therefore can't use firstExit. If neither field is
+	// set, any restart is an error.
 	restarts bool
 }
 

@@ -113,9 +113,9 @@ func (c *Cluster) ChangeCommand() string {
 	return CommandLine("add", joining...)
 }
 
-// checkIntent keeps an operator from resuming an unfinished recovery or retirement by accident.
-// Every new plan also finishes the pending work, so checkIntent rejects a command that doesn't ask
-// for that work, unless the command retires a machine that has failed.
+// checkIntent keeps an operator from resuming an unfinished recovery or retirement by accident, as
+// any new plan would do. It accepts a command that asks for the unfinished work, or that retires a
+// failed machine.
 func (c *Cluster) checkIntent(retire []string, repeats bool) error {
 	if !c.unfinished || c.recovering || len(c.Change.Leaving) == 0 {
 		return nil
@@ -129,8 +129,8 @@ func (c *Cluster) checkIntent(retire []string, repeats bool) error {
 	case repeats || len(failed) == 0:
 		return c.CheckFinished()
 	}
-	// Allow more machines to be retired, since their failure may be why the work is stuck. The plan
-	// verifies that they are down. Machines that were still being added may be retired even if up.
+	// The unfinished change may be stuck because another machine has failed, so let the operator
+	// retire that machine too. The plan verifies that it is down, unless it was still being added.
 	c.Request.PresumedDown = slices.DeleteFunc(failed, func(h Host) bool { return slices.Contains(change.Joining, h.Name) })
 	return nil
 }

@@ -82,8 +82,8 @@ type Request struct {
 	// Extends is set if this command adds more work to an unfinished [Change]. It is the command
 	// line of the interrupted work, for use in messages to the operator.
 	Extends string
-	// Follows is the command line of the previous [Change], if that has finished and this command
-	// begins a new one. It serves to warn an operator who repeats a finished command.
+	// Follows is the command line of the most recent finished [Change]. It is set when a new Change
+	// begins, so that an operator who repeats a finished command can be warned.
 	Follows string
 	// PresumedDown lists the hosts that this command retires while an earlier [Change] is still
 	// unfinished. An operator may only do that to hosts that are down, so the plan verifies that
@@ -199,9 +199,9 @@ func (c *Cluster) CheckIntact(dir string) error {
 	if c.Managers > 1 && !c.etcdIsNew(dir) {
 		needed = append(needed, "etcd/ca.pem", "etcd/ca.key")
 	}
-	// The command that creates the folder writes cluster.json last. If it was interrupted, the file
-	// is missing, and repeating the command must work. A repeat would name the same hosts, so only
-	// treat the file as lost if there is a subfolder for some other host.
+	// cluster.json is written last, so it is also missing if the command that creates the folder
+	// was interrupted. Allow that command to be repeated. But a configuration for a host that c
+	// doesn't list shows that this is no repeat, so the file is required then.
 	if slices.ContainsFunc(configurations, func(path string) bool {
 		return !slices.ContainsFunc(c.Hosts, func(h Host) bool { return h.Name == filepath.Dir(path) })
 	}) {

@@ -33,9 +33,8 @@ type Recovery struct {
 	Lost int `json:"lost,omitempty"`
 }
 
-// AllLost reports whether ch has a [Recovery], and all hosts in ch.Leaving were declared lost when
-// that recovery began. The recovery removes those hosts' nodes, so none is left to retire
-// separately.
+// AllLost reports whether ch has a [Recovery] that declared every host in ch.Leaving lost. If so,
+// the recovery itself removes them all from the cluster.
 func (ch *Change) AllLost() bool { return ch.Recovery != nil && ch.Recovery.Lost == len(ch.Leaving) }
 
 // DeclareLost updates the cluster's description after so many machines were lost that etcd has no

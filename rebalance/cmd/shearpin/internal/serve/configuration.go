@@ -172,9 +172,9 @@ func (m *Manager) hasNodesOf(ctx context.Context, file *config.Config) bool {
 		})
 }
 
-// newBuckets returns the buckets to create after the configuration file has been reloaded. It omits
-// those that the previous version of the file also listed, so that a deleted bucket doesn't come
-// back. It omits none if the manager is still creating the previous version's buckets.
+// newBuckets returns the buckets to create after the configuration file has been reloaded. Normally
+// these are just the newly listed ones, so that a deleted bucket doesn't come back. If the earlier
+// buckets are still being created, it returns all listed buckets, so that none is missed.
 func (m *Manager) newBuckets(before, file *config.Config) []rebalance.BucketConfig {
 	creating := m.isCreating()
 	return slices.DeleteFunc(file.BucketConfigs(), func(b rebalance.BucketConfig) bool {

@@ -66,11 +66,11 @@ func (m *Manager) startStandby(ctx context.Context, log *slog.Logger) error {
 
 // obstacle describes what keeps this manager from being the cluster's leader.
 type obstacle struct {
-	// kind classifies the obstacle, with a value of [client.Problem].Obstacle. Empty means
+	// kind is one of the values of the Obstacle field in [client.Problem]. Empty means
 	// ObstacleOther.
 	//
-	// Clients from releases before 1.3 recognise an obstacle by its text, so don't reword the text
-	// unless the kind is ObstacleOther.
+	// Only the text for ObstacleOther may be reworded, because clients older than release 1.3
+	// recognise the other kinds by their texts.
 	kind  string
 	text  string
 	since time.Time

@@ -33,9 +33,9 @@ func authorities(c *layout.Cluster) []authority {
 	return []authority{{".", "ca.pem"}, {"etcd", "etcd-ca.pem"}}
 }
 
-// Trusted returns the path, relative to the private folder, of the CA certificates that machines
-// should currently trust. Normally it returns its last argument. During a CA replacement, it
-// returns the named file in [layout.BothCAs], which contains both the old and the new CAs.
+// Trusted returns the path of the CA certificates that machines should currently trust, relative to
+// privateDir. Outside a CA replacement, it returns the given usual path. During one, it returns a
+// path in [layout.BothCAs], whose files contain both the old and the new CAs.
 func Trusted(privateDir, file, usual string) string {
 	if layout.Exists(privateDir, layout.Replacement) {
 		return filepath.Join(layout.BothCAs, file)

@@ -243,9 +243,9 @@ func (in *Inheritance) adoptFile(name string) string {
 	}
 	local, isInside := strings.CutPrefix(absolute, home)
 	if !isInside {
-		// Keep the copy below /etc/shearpin. Files are installed as root, so the running machine
-		// must not get to choose an arbitrary destination. A relative path also lets us check the
-		// configuration in a temporary folder before installing it.
+		// Install the file below /etc/shearpin anyway. Its path comes from another machine's
+		// configuration, which must not be able to make root write to arbitrary places. A relative
+		// path also lets us check the configuration in a temporary folder.
 		local = "inherited" + absolute
 		in.notef("%s gets the file %s from %s, saved as %s", in.heir.Name, absolute, in.donor.Name, home+local)
 	}

@@ -106,9 +106,9 @@ const agentsRestart = "Agents and managers restart, which delays durable writes 
 
 func (p *Plan) awaitAgents() { p.add("Wait for all agents", onManager(awaitAgents)) }
 
-// requireTrust adds steps that stop the plan unless folder.Switch has put the new CAs into use, and
-// the given hosts are up and trust those CAs. The string argument goes into the error message for a
-// host that is down.
+// requireTrust adds steps to p that check two things: "shearpin machines replace-ca switch" has
+// been run, and the given hosts are up and trust the new CAs. The reason is shown to the operator
+// if a host is down.
 func (pl Planner) requireTrust(p *Plan, reason string, hosts []layout.Host) {
 	p.require("Check that the folder has the new keys", locally("test ! -e", privatePath(pl.dir, layout.NextCAs)),
 		"shearpin machines replace-ca switch comes first.")
@@ -140,7 +140,7 @@ func (pl Planner) replaceCAs(h layout.Host, units ...string) Command {
 // restartEtcd adds steps that restart etcd on the managers' hosts, one host at a time.
 //
 // If awaitOthers is true, the plan waits for the other etcd members to be healthy before each
-// restart, and once more at the end. The first list names hosts that the plan doesn't wait for.
+// restart, and once more at the end. It never waits for the hosts listed in the parameter out.
 func (pl Planner) restartEtcd(p *Plan, out, managers []layout.Host, awaitOthers bool) {
 	if pl.Managers == 1 {
 		return

@@ -190,8 +190,8 @@ func stillThere(l layout.Leaving) []Condition {
 	return []Condition{{locally("up_or_gone", l.Address), "it is up"}, {on(l.Host(), "has_key", l.Key), "still has the old " + l.Name}}
 }
 
-// isThere returns conditions that hold if a retired host's machine is up, and still has that host's
-// agent key. Unlike those from [stillThere], they are hidden from the operator and print nothing.
+// isThere returns conditions that hold if a retired host is up and still has its agent key. Unlike
+// those from [stillThere], they are hidden from the operator and print nothing.
 func isThere(l layout.Leaving) []Condition {
 	return []Condition{{Command: locally("is_up", l.Address)}, {Command: on(l.Host(), "has_key", l.Key)}}
 }

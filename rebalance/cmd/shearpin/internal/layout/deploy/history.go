@@ -100,8 +100,8 @@ func (pl Planner) compareUnrecorded(joining, known []layout.Host) string {
 func (pl Planner) begin(p *Plan) {
 	words := append([]string{"begin", advice.Word(p.command)}, layout.AddressesOf(pl.Hosts)...)
 	if pl.IsUnfinished() && !pl.IsRecovering() {
-		// Send the history to the retired machines too. An operator with an outdated folder may
-		// contact no other machines, and must still learn of this change.
+		// Include the machines that are being retired. They might be the only ones that an operator
+		// with outdated files contacts, so they must know of this change.
 		for _, l := range pl.WithoutSuccessor() {
 			words = append(words, `"$(if`, allTrue(isThere(l))+"; then echo", l.Address+`; fi)"`)
 		}

@@ -94,9 +94,8 @@ type Command struct {
 	// must be quoted for the shell. The target machine gets a temporary copy of the folder, and the
 	// command finds it at $files.
 	Files string
-	// Heir, if set instead of Files, names a host that is joining the cluster. $files then holds
-	// the files generated for that host, with settings copied from a running machine.
-	// [Planner.chooseDonor] picks that machine.
+	// Heir is an alternative to [Command].Files for a host that is joining the cluster. The command
+	// is sent the files generated for the named host, with settings copied from a running machine.
 	Heir string
 	// Input lists commands whose output is piped into this command. The pipeline ignores their exit
 	// statuses, so this command must itself detect incomplete input, and fail.

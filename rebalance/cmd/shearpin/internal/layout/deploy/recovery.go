@@ -17,11 +17,11 @@ func (pl Planner) recoverStore(args string) string {
 	return "shearpin store recover " + args + " " + strings.Join(layout.Names(pl.Survivors()), " ")
 }
 
-// ForecastPlan returns a read-only plan that prepares for recovering from the loss of etcd's
-// quorum. It checks that a recovery is necessary and possible, and prints which data would be lost.
+// ForecastPlan returns a read-only plan that previews a recovery from the loss of etcd's quorum. It
+// checks that a recovery is necessary and possible, and prints which data would be lost.
 //
-// Run it before folder.Write generates a new engine password, which the machines won't know until
-// the recovery installs it.
+// The plan needs the engine password that the machines have now, so run it before folder.Write
+// generates a new one.
 func (pl Planner) ForecastPlan() *Plan {
 	p, manager := &Plan{}, pl.Hosts[0]
 	p.add(compareFolder, pl.compare("", pl.Named(pl.Change.Joining), pl.Change.Leaving))

@@ -218,12 +218,11 @@ func (pl Planner) RollingPlan(work Rolling) *Plan {
 	return &r.Plan
 }
 
-// ProgressPlan returns a plan that finds out how far an earlier rolling restart or upgrade has got.
-// The plan checks that the operator's folder is up to date, and copies the progress markers from
-// the machines into the folder.
+// ProgressPlan returns a plan that asks the machines how far an earlier rolling restart or upgrade
+// has got, and saves their answers locally.
 //
-// If the requested work is a restart without a Command, the plan fails while a different restart or
-// upgrade is unfinished.
+// The plan fails if the operator's files are out of date, or if [Rolling.protectOtherWork] finds
+// unfinished work that must not be superseded.
 func (pl Planner) ProgressPlan(work Rolling) *Plan {
 	p := pl.CheckPlan()
 	p.Steps[0].Run += "; " + pl.fetchMarks().Run
@@ -282,10 +281,9 @@ func (r *roller) upgrade(h layout.Host) {
 	done := r.mark(h.Name + ".done")
 	if !r.StoreTooNew {
 		excuse := "--turn " + h.Name
-		// Before upgrading a host, we normally wait until new clients can use the cluster. Drop
-		// that requirement if nodes already had problems, because the upgrade may be a rollback of
-		// the release that causes them. This is safe for clients, since an upgrade restarts no
-		// engine.
+		// If some hosts already have problems, don't wait until new clients can connect, because
+		// the package being installed may be the cure. Clients aren't harmed, since an upgrade
+		// restarts no engine.
 		if len(r.Ailing) > 0 {
 			excuse += " --ignore-clients"
 		}
@@ -305,9 +303,8 @@ func (r *roller) restart(h layout.Host) {
 	before, after := r.lacks(restarted), r.lacks(done)
 	begin := r.forget(h) + "; " + r.set(h, begunMarker(h)) + "; " + r.recordRestart(h)
 	r.settle("--turn "+h.Name, before, r.lacks(begunMarker(h)))
-	// The next step checks the cluster's health itself, because a resumed restart skips the settle
-	// step above. The host's node may already be failed over, in which case the cluster would never
-	// settle.
+	// A resumed restart skips the wait above, which would never end if the node is already failed
+	// over. So the next step has its own check of the cluster's health.
 	if r.InPlace {
 		r.add(h.Name+": check the cluster again", locally(r.wait("--healthy --managers --turn "+h.Name)+";", begin),
 			before, Condition{Command: on(h, "systemctl --quiet is-active shearpin-engine")})

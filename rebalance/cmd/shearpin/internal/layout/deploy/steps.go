@@ -182,9 +182,8 @@ func (pl Planner) StartPlan(added, renewed []layout.Host) *Plan {
 		p.require("Check that the CAs are not being replaced", locally("test ! -d", privatePath(pl.dir, layout.Replacement)),
 			"The CAs are being replaced, which renews all certificates: finish that instead.")
 	}
-	// If hosts are joining an existing cluster, require an answer from at least one manager's
-	// machine. New machines know nothing about the cluster, so their answers can't reveal that the
-	// operator's files are out of date.
+	// When adding hosts to an existing cluster, require a manager's machine to be up. The new
+	// machines alone couldn't detect that the operator's files are out of date.
 	if len(added) > 0 && !slices.Contains(added, pl.Hosts[0]) {
 		p.chooseManager("true", pl.ManagerHosts())
 	}

@@ -29,9 +29,9 @@ const (
 	// the command ends without changing any machine, the snapshot is restored, so that the folder
 	// still describes the machines. After a crash, the next command restores it.
 	BeforeCommand Snapshot = "command.tar"
-	// BeforeScripts is the snapshot that "shearpin machines cancel" restores. It shows the
-	// operator's folder as it was before the first command with --script whose script hasn't run
-	// yet. It is deleted when such a script begins to change machines.
+	// BeforeScripts is the snapshot that "shearpin machines cancel" restores. A command run with
+	// --script edits the folder, but leaves the machines to a script that is run later. This
+	// snapshot undoes all such edits. It is deleted when a script begins to change machines.
 	BeforeScripts Snapshot = "scripts.tar"
 )
 
@@ -66,7 +66,8 @@ func KeepForScript(dir string) error {
 	case !BeforeCommand.Exists(dir):
 		return nil
 	case BeforeScripts.Exists(dir):
-		// Keep the older snapshot, so that cancelling undoes the edits for all pending scripts.
+		// An earlier script hasn't been run yet either. Keep the snapshot taken for that script, so
+		// that "shearpin machines cancel" undoes both commands.
 		return errors.Join(os.Remove(BeforeCommand.path(dir)), atomicfile.SyncDir(filepath.Join(dir, layout.Private, undo)))
 	}
 	return atomicfile.Rename(BeforeCommand.path(dir), BeforeScripts.path(dir))
@@ -100,14 +101,15 @@ func (s Snapshot) Restore(dir string) (bool, error) {
 	return true, err
 }
 
-// keepHistory copies the current [layout.History] into the snapshot t, if that history has grown
-// since the snapshot was taken. Machines may already have the new lines, and would consider a
-// restored folder outdated without them.
+// keepHistory updates the snapshot t so that restoring it won't remove lines from the
+// [layout.History] file. Machines that have seen those lines would otherwise reject the restored
+// files as outdated.
 func (t tree) keepHistory(now tree) {
 	const name = layout.Private + "/" + layout.History
 	if _, had := t[layout.Private]; had && len(now[name].content) > len(t[name].content) {
 		e := now[name]
-		// The last line says whether a change is unfinished, so end with the snapshot's last line.
+		// The history's last line says whether a change is unfinished. To restore that state,
+		// append the line that was last in t.
 		e.content = fmt.Appendln(slices.Clip(e.content), cmp.Or(layout.ParseHistory(t[name].content).Last(), "cancelled"))
 		t[name] = e
 	}
