@@ -196,7 +196,8 @@ func Erasing(s cluster.Status) (found []Finding) {
 		if slices.ContainsFunc(s.Buckets, func(b cluster.BucketStatus) bool { return b.Name == e.Bucket && b.Hold != "" }) {
 			outlook = "the bucket is held, so they are only deleted if the nodes confirm that the store is up to date"
 		}
-		found = append(found, findingf(Note, "%s: %s still has %s; %s", e.Bucket, strings.Join(e.Nodes, ", "), unerased(e.Deleted), outlook))
+		nodes := strings.Join(e.Nodes, ", ")
+		found = append(found, findingf(Note, "%s: %s still has %s; %s", e.Bucket, nodes, unerased(e.Deleted), outlook))
 		if len(e.Serving) > 0 {
 			found = append(found, findingf(Warning, "%s: %s", e.Bucket, Unflushed(e.Serving)))
 		}
