@@ -229,9 +229,9 @@ func (o *outbox) add(f func()) bool {
 	return true
 }
 
-// force queues f even if the queue is full. It is used to tell a watcher that a process has
-// terminated, because that message must not be lost. There is only one such message for each watch,
-// so the queue can't grow without bound.
+// force queues f even if the queue is full. It is used for the message that ends a watch,
+// Terminated or Unwatch, because that message must not be lost. There is only one such message for
+// each watch, so the queue can't grow without bound.
 func (o *outbox) force(f func()) {
 	o.mu.Lock()
 	defer o.mu.Unlock()

@@ -76,9 +76,9 @@ type actorProcess struct {
 	// unsupported is set if the mailbox aborted the spawn because this version of Proto.Actor is
 	// not supported.
 	unsupported error
-	// backlog counts the messages that are queued in this wrapper on their way to the wrapped
-	// actor, plus one until Init returns. Senders may bypass the wrapper only while backlog is 0,
-	// so that no message overtakes a queued one.
+	// backlog counts the messages from Proto.Actor that are queued in this wrapper on their way to
+	// the wrapped actor, plus one until Init returns. Senders may bypass the wrapper only while
+	// backlog is 0, so that they don't overtake those messages.
 	backlog atomic.Int64
 
 	// started and stopped are closed by the actor's goroutine.

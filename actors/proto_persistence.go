@@ -163,8 +163,8 @@ func (ap *actorProcess) awaitJournals(life context.Context) error {
 const maxRevocationDelay = 5 * time.Second
 
 // revocationDelay returns how long a restarted process waits for its predecessor's actors to stop
-// before it calls [actorProcess.revoke]. A limit is needed because an actor can't stop while one of
-// its children hangs.
+// before it calls [actorProcess.revoke]. The delay begins once they have all handled Stopping. A
+// limit is needed because an actor can't stop while one of its children hangs.
 //
 // The wait happens during Init, so it is at most half of the init timeout.
 func (ap *actorProcess) revocationDelay() time.Duration {
@@ -291,8 +291,8 @@ type supervisingContext interface {
 type journalWriter struct {
 	supervisingContext
 	owner *actorProcess
-	// key identifies the actor's journal, and stays the same across restarts. For a process named
-	// "orders", the actor's key is "orders", and a child's key is "orders/child".
+	// key identifies the actor's journal. For a process named "orders", the actor's key is the
+	// system's NamePrefix followed by "orders", or by "orders/child" for a child.
 	key string
 	// process is the actor's entry in Proto.Actor's registry. After a restart, the new process uses
 	// it to stop this actor.
@@ -308,7 +308,7 @@ type journalWriter struct {
 	// doesn't clear this field; the actor finds out when it begins its next callback.
 	claim *journalClaim
 	// finished means that the actor has received Stopped, or has crashed while handling Stopping.
-	// From then on, the claim is released after every callback, because there may be no later
+	// While it is set, the claim is released after every callback, because there may be no later
 	// chance to release it.
 	finished bool
 }

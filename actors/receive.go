@@ -155,9 +155,9 @@ func (p *PID) handleStopRequest(reason error) error {
 	return reason
 }
 
-// end shuts the process down after a callback has returned an error or panicked. It runs Terminate,
-// logs any crash, sends the replies queued by ReplyLast, and exits. Terminate is skipped if Init
-// didn't succeed or the process is already dead.
+// end shuts the process down with the given reason. It runs Terminate, logs any crash, sends the
+// replies queued by ReplyLast, and exits. Terminate is skipped if Init didn't succeed or the
+// process is already dead.
 //
 // inHand is the message that was being handled, for the crash log. It may be nil.
 func (p *PID) end(reason error, inHand *item) {

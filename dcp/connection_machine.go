@@ -919,8 +919,8 @@ func (m *consumerMachine) isAwaitingAnswer() bool {
 // sockets tells [consumerMachine.tick] about the traffic on the relay's sockets, so that it can
 // distinguish a slow operation from a stuck one.
 type sockets interface {
-	// progress returns a counter that increases with every frame that the producer streams for the
-	// vbucket, and with every CONTROL frame on the connection.
+	// progress returns a counter that increases with the connection's CONTROL frames. While the
+	// vbucket is being added or taken over, the frames of its stream count too.
 	progress(vb uint16) uint64
 	// hasUnwritten reports whether some of our requests have not been written to that side's socket
 	// yet. The engine can't have answered those, so the time doesn't count towards a timeout.

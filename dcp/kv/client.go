@@ -65,9 +65,9 @@ type Client struct {
 	noDownload error
 	// transferred is the total size of the requests written and the replies read, in bytes.
 	transferred atomic.Uint64
-	// firstWaiting is the function that was passed to [Client.HoldBack], or nil. If it is set, a
-	// call acquires sendLock before it sends. A request that may block inside the engine keeps the
-	// lock until it is answered, so that nothing is pipelined behind it.
+	// firstWaiting is the function that was passed to [Client.HoldBack], or nil. If it is set, any
+	// call but a STAT acquires sendLock before it sends. A request that may block inside the engine
+	// keeps the lock until it is answered, which holds those calls back.
 	firstWaiting atomic.Pointer[func([]mcbp.Packet) int]
 	sendLock     chan struct{}
 

@@ -199,8 +199,9 @@ func (c *Client) DeleteBucket(ctx context.Context, name string) error {
 	return c.deleteBucket(ctx, name, true)
 }
 
-// CloseBucket is like [Client.DeleteBucket], but the engine first writes everything to disk. If the
-// bucket is created again, it has all its vbuckets and documents, as after a clean restart.
+// CloseBucket is like [Client.DeleteBucket], but the engine first writes everything to disk. If a
+// persistent bucket is created again, it has all its vbuckets and documents, as after a clean
+// restart.
 func (c *Client) CloseBucket(ctx context.Context, name string) error {
 	return c.deleteBucket(ctx, name, false)
 }

@@ -52,8 +52,8 @@ type activeStream struct {
 	//   - from: before the consumer receives the queued items.
 	//   - whole: after it has received them.
 	//
-	// The consumer has every prepare up to the first seqno, so those durable writes can be
-	// completed with a COMMIT rather than a full mutation.
+	// A durable write that was prepared at or before the seqno in from can be completed with a
+	// COMMIT rather than a full mutation, because the consumer has its prepare.
 	whole, from uint64
 	markers     int
 }

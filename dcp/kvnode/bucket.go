@@ -269,8 +269,9 @@ func (b *bucket) handleConsumersChanged() {
 }
 
 // shut deletes the bucket: its connections close without a STREAM_END, and its documents are
-// deleted from memory and disk. If isGraceful is set, the bucket's file is brought up to date and
-// kept instead, as on a real engine. Any error comes from the disk.
+// deleted from memory. Its file is deleted too, unless [bucket.keepsFile] says otherwise. If
+// isGraceful is set, the file is brought up to date and kept instead, as on a real engine. Any
+// error comes from the disk.
 func (b *bucket) shut(isGraceful bool) (err error) {
 	b.mu.Lock()
 	b.closed = true

@@ -69,10 +69,10 @@
 //
 // # Limitations
 //
-// All documents are in memory; the disk is only read after a restart, and for disk-only streams.
-// Without a directory, every seqno counts as persisted at once, and a node that goes down loses
-// everything. Only ephemeral buckets purge tombstones. With auto_delete they evict the oldest
-// documents, rather than the least used.
+// All documents are in memory; the disk is only read after a restart, and for disk-only streams and
+// file snapshots. Without a directory, every seqno counts as persisted at once, and a node that
+// goes down loses everything. Only ephemeral buckets purge tombstones. With auto_delete they evict
+// the oldest documents, rather than the least used.
 //
 // # As a test double
 //

@@ -108,8 +108,8 @@ func (b *bucket) reclaim(now time.Time) {
 // watermark.
 //
 // The active copies get a share of the watermark in proportion to their number: if a third of the
-// copies are active, they are shrunk until together they use a third of it. So oversized replicas
-// never cause extra evictions from the actives.
+// copies are active, they are shrunk until together they use a third of it. They aren't shrunk
+// further to make up for oversized replicas.
 func (b *bucket) evict(now time.Time) {
 	var copies, actives, size int64
 	for v := range b.copies() {
