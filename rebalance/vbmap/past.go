@@ -238,9 +238,9 @@ func (p *plan) assign(past Map, gone []string, added []int) []int {
 	return chosen
 }
 
-// costOfPairs returns a matrix for choosing replacements for the departed nodes of a past map.
-// Element [i][k] is the cost of giving node added[k] all the copies that node gone[i] had in that
-// map.
+// costOfPairs returns a matrix for choosing replacements for the departed nodes of a past map. It
+// has a row for each departed node, and a column for each added node. Each element is the cost of
+// giving that added node all the copies that the departed node had in the map.
 func (p *plan) costOfPairs(past Map, gone []string, added []int) [][]int64 {
 	cost := make([][]int64, len(gone))
 	rows, columns := map[string]int{}, map[int]int{}
