@@ -18,9 +18,10 @@ import (
 // method returns when the process replies, when the process dies, or when the context ends. In the
 // last two cases the request may still be carried out.
 //
-// Requests that open or close streams carry an epoch, a number that the caller raises to shut out
-// its earlier requests. Such a request is only accepted if its epoch is the highest one passed to
-// [Manager.Prepare] so far, and that Prepare has succeeded. Otherwise it fails with [StaleEpoch].
+// Requests that change which streams the node should have carry an epoch, a number that the caller
+// raises to shut out its earlier requests. Such a request is only accepted if its epoch is the
+// highest one passed to [Manager.Prepare] so far, and that Prepare has succeeded. Otherwise it
+// fails with [StaleEpoch].
 type Manager struct {
 	opts Options
 	pid  atomic.Pointer[actors.PID]
@@ -264,9 +265,9 @@ func (m *Manager) Fence(ctx context.Context, vb uint16, producer string) error {
 	return m.request(ctx, func(p *managerProcess, id callID, _ time.Time) { p.machine.fence(id, vb, producer) })
 }
 
-// Expel stops the given nodes from taking over vbuckets from this node, without contacting them. It
-// closes the DCP connections on which this node's engine is their producer. Once it returns nil, no
-// takeover that they have begun can change the state of a vbucket on this node.
+// Expel ends any takeovers of this node's vbuckets by the given nodes, without contacting those
+// nodes. It closes the DCP connections on which this node's engine is their producer. Once it
+// returns nil, no takeover that they have begun can change the state of a vbucket on this node.
 //
 // If a vbucket is already in the dead state by then, its takeover has gone through: the other node
 // is active, or becomes active when the takeover's last message reaches it.

@@ -313,8 +313,8 @@ type work struct {
 	replica  *replica
 	producer string
 	previous string
-	// call is the request that is waiting for this change to finish, or nil if the outcome has
-	// already been reported.
+	// call is the request that is waiting for this change to finish. It is nil if there is no
+	// request, or if the outcome has already been reported.
 	call *applyCall
 	// own means that the manager is reopening a lost stream by itself, so there is no request.
 	own bool
@@ -476,8 +476,8 @@ func (m *managerMachine) flush() {
 // handleReplicatorAnswer handles a replication's reply to a batch of stream operations. err is set
 // if the whole batch failed, and errs has the failures of individual vbuckets.
 //
-// A replication numbers its connections from 1. The incarnation parameter is the number of the
-// connection that received the batch, or 0 if none did.
+// A replication numbers its successive pairs of connections from 1. The incarnation parameter is
+// the number of the pair that received the batch, or 0 if none did.
 func (m *managerMachine) handleReplicatorAnswer(id callID, errs map[uint16]error, err error, incarnation uint64, now time.Time) {
 	b, ok := m.sent[id]
 	if !ok {
@@ -846,12 +846,12 @@ const (
 // already be in the consumer's socket, so either node may end up active.
 //
 // The remedy is a fence: we open a new consumer connection with the same name. By the time the
-// engine replies, it has ended all streams of the old connection, and the vbucket's state can't
-// change any more. Prepare doesn't succeed until every failed takeover has been fenced, and so has
-// every connection that an earlier manager has left behind.
+// engine replies, it has ended all streams of the old connection, so the takeover can't change the
+// consumer's state any more. Prepare doesn't succeed until every failed takeover has been fenced,
+// and so has every connection that an earlier manager has left behind.
 
-// prepare begins a new epoch. All pending requests fail at once, and their operations are dropped
-// unless an engine has received them.
+// prepare begins a new epoch. Pending requests to change streams fail at once, and their operations
+// are dropped unless an engine has received them.
 //
 // An ADD_STREAM can't be cancelled, so prepare's reply waits for the operations that engines have
 // received. If they take longer than Limits.Grace, their connections are reset.
@@ -1145,7 +1145,7 @@ type (
 		key    replicationKey
 		byName bool
 	}
-	// nukeForeign closes the replication connections that other processes have to this node's
+	// nukeForeign closes the connections over which other processes replicate into this node's
 	// engine. It spares our own, whose names it lists. The result goes to handleForeignNuked.
 	nukeForeign struct{ ours []string }
 	// findRival asks a node whether it has a connection with the replication's name.

@@ -150,8 +150,8 @@ func (c *conn) saslStep(f mcbp.Frame) *mcbp.Packet {
 }
 
 // letIn completes a successful login. It marks the connection as logged in, queues the given
-// answer, and then starts pushing cluster configurations to the client. It queues the answer
-// itself, and returns nil, so that no configuration can overtake the answer.
+// answer, and then starts announcing cluster configurations if the client has asked for that. It
+// queues the answer itself, and returns nil, so that no announcement can overtake the answer.
 func (c *conn) letIn(user string, answer *mcbp.Packet) *mcbp.Packet {
 	c.authenticated, c.user = true, user
 	c.reply(answer)

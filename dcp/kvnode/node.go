@@ -634,9 +634,9 @@ func (n *Node) findBucket(path string) (*bucket, error) {
 // reopen lets a request to create a bucket use the bucket's existing file. It returns nil if there
 // is no such file.
 //
-// The argument is an empty bucket with the requested settings. The reopened bucket takes its
-// settings from there, including whether traffic is enabled, but keeps its stored number of
-// vbuckets.
+// The argument is an empty bucket with the requested settings. The reopened bucket takes most
+// settings from there, including whether traffic is enabled, but keeps its stored quota and number
+// of vbuckets.
 func (n *Node) reopen(created *bucket) (*bucket, error) {
 	if n.disk == nil || created.ephemeral {
 		return nil, nil

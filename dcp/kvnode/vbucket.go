@@ -37,9 +37,9 @@ type vbucket struct {
 	// which the last complete snapshot ended. The current snapshot is complete once high reaches
 	// snapEnd.
 	snapStart, snapEnd uint64
-	// When a replica is promoted to active, promotedAt records its high seqno, and promotedFrom the
-	// end of its last complete snapshot. To match real engines, the [header] reports promotedFrom
-	// as the snapshot start until the next write.
+	// When a copy becomes active other than by a takeover, promotedAt records its high seqno, and
+	// promotedFrom the end of its last complete snapshot. To match real engines, the [header]
+	// reports promotedFrom as the snapshot start until the next write.
 	promotedFrom, promotedAt uint64
 	// snapCompleted is the high completed seqno from the latest snapshot marker: the seqno of the
 	// newest prepare that is committed or aborted by the end of that snapshot. It is 0 if the
@@ -389,13 +389,12 @@ func (c *conn) delVBucket(b *bucket, f mcbp.Frame) *mcbp.Packet {
 // allVBSeqnos answers GET_ALL_VB_SEQNOS with a vbucket number and a seqno for each copy, ordered by
 // vbucket. It lists the copies in the requested state, or by default all that are not dead.
 //
-// The seqno is normally the high seqno. But a client gets the last seqno that a stream would send
-// it:
-//   - If the request names a collection, that is the seqno of the collection's newest item.
+// The seqno is the high seqno, with these exceptions:
+//   - If the request names a collection, only that collection's documents and deletions count.
 //   - If the client has negotiated neither collections nor synchronous replication, prepares and
 //     aborts don't count.
 //   - If the copy has collections but the client hasn't negotiated them, only the default
-//     collection counts.
+//     collection's documents and deletions count.
 func (c *conn) allVBSeqnos(b *bucket, f mcbp.Frame) *mcbp.Packet {
 	var state mcbp.VBucketState
 	collection, one := uint32(0), false

@@ -79,7 +79,7 @@ type Fault struct {
 //
 // At most one rule fires for a frame. The rules that match the frame are tried in the order in
 // which they were added, until one fires according to its After, Times and Probability fields. The
-// remaining rules never see the frame, so it doesn't count towards their After field.
+// remaining rules don't count the frame towards their After field.
 func (s *Script) Add(r Rule) (*Fault, error) {
 	if err := r.check(); err != nil {
 		return nil, err
@@ -207,9 +207,9 @@ func (s *Script) retire(f *Fault) {
 }
 
 // retireIfExhausted removes f from the script's active rules once it has fired as often as its
-// Times field allows, so that it no longer adds overhead. A [Hold] stays active until every frame
-// that it has blocked has been released, because it must keep watching for the frames that release
-// them. The caller holds mu.
+// Times field allows, so that it no longer adds overhead. A [Hold] must keep watching for the
+// frames that release it, so it stays active until it has seen one for each time that it fired. The
+// caller holds mu.
 func (s *Script) retireIfExhausted(f *Fault) {
 	_, watches := f.rule.Do.(Hold)
 	if f.rule.Times > 0 && f.struck >= f.rule.Times && (!watches || f.passed >= f.struck) {

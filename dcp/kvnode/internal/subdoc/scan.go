@@ -75,8 +75,8 @@ type cursor struct {
 	// among their values.
 	count, levels int
 	// end is set once [cursor.next] has returned false. It is the offset just after the closing
-	// bracket, or 0 if the JSON is invalid. The fields entry and value then still point at the last
-	// entry.
+	// bracket, or 0 if the JSON is invalid. At the closing bracket, the fields entry and value
+	// still point at the last entry.
 	end int
 }
 
