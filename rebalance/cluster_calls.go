@@ -11,9 +11,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/util/deep"
 )
 
-// Every Cluster method that returns an error runs its work through [Cluster.do], or through the
-// function [ask] if it also has a result. The work may continue after the method has returned, so
-// the method first copies any arguments that contain slices, maps or pointers.
+// A Cluster method that can fail runs its work through [Cluster.do], or through the function [ask]
+// if the work has a result. The work may continue after the method has returned, so the method
+// first copies any arguments that contain slices, maps or pointers.
 
 // calls tracks the API calls that are in progress.
 type calls struct {

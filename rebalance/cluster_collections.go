@@ -49,9 +49,9 @@ func (c *Cluster) CreateCollection(ctx context.Context, bucket string, collectio
 // exist, the error wraps store.ErrNotFound. Since 1.1.
 //
 // Engines apply the maximum TTL to replicated documents too, so some changes would make documents
-// expire early in a new replica. Such a change fails with [ErrInvalidSetting]. In particular, once
-// a collection's limit has been raised, it can't return to the exact value that the collection was
-// created with.
+// expire early in a new replica. Such a change fails with [ErrInvalidSetting]. For example, once a
+// collection's limit has been raised above its original value, it can't return to exactly that
+// value.
 func (c *Cluster) EditCollection(ctx context.Context, bucket string, collection Collection) (CollectionChange, error) {
 	return c.changeCollections(ctx, bucket, func(m *collections.Manifest) error { return m.SetMaxTTL(collection.Name, collection.MaxTTL) })
 }

@@ -152,16 +152,17 @@ func (c *Cluster) CheckGracefulFailover(ctx context.Context, nodes []string) (*F
 }
 
 // Promote makes the given node's copy of a vbucket the active. Use it when the manager won't choose
-// an active itself, and reports a [Conflict] or [OrphanedData]. Unlike failing over the other
-// nodes, it affects only this vbucket.
+// an active itself, and reports a [Conflict], [OrphanedData] or [HalfBuilt]. Unlike failing over
+// the other nodes, it affects only this vbucket.
 //
 // Clients can then no longer see the writes that only the other copies have. Those copies are kept,
 // but not used, until [DiscardDiverged] allows a rebalance to delete them. The next rebalance
 // builds the replicas.
 //
-// If the vbucket has neither problem, Promote fails with a *[NoConflictError], and nothing changes.
-// To replace a working active with a copy that has diverged from it, use [Cluster.PromoteKept].
-// Like [Cluster.RemoveNode], Promote fails while another operation is running.
+// If no such problem involves the node's copy, Promote fails with a *[NoConflictError], and nothing
+// changes. To replace a working active with a copy that has diverged from it, use
+// [Cluster.PromoteKept]. Like [Cluster.RemoveNode], Promote fails while another operation is
+// running.
 func (c *Cluster) Promote(ctx context.Context, bucket string, vb uint16, node string) error {
 	return c.changeRetrying(ctx, func(ctx context.Context) error { return c.control.Promote(ctx, bucket, vb, node) })
 }

@@ -77,9 +77,9 @@ type Reconciliation = cluster.Reconciliation
 // During a maintenance window, Reconcile only changes the addresses of nodes that are down, and has
 // the janitor repair those nodes once they are up again.
 //
-// If another operation is running, Reconcile normally waits for it to end before taking the next
-// step. But it interrupts a rebuild of replicas in order to change a node's address, fail a node
-// over or add a node back.
+// If another operation is running, Reconcile normally leaves its next step to a later call. But it
+// interrupts a rebuild of replicas in order to change a node's address, fail a node over or add a
+// node back.
 //
 // After a step has failed, the result says why. The step is retried with exponential backoff, or
 // when the nodes change. As with [Cluster.Unmet], the result may not reflect a fault from the last

@@ -74,7 +74,7 @@ func (c *Cluster) voters(ctx context.Context) (voters []store.Voter, err error) 
 }
 
 // managerProblems reports the managers that aren't running, or that would be unable to act as the
-// leader. It returns nil unless several managers share the store.
+// leader. It returns nil unless the store is a [store.Shared].
 func (c *Cluster) managerProblems(ctx context.Context) ([]healing.ManagerProblem, error) {
 	shared, ok := c.store.Unwrap().(store.Shared)
 	if !ok {

@@ -55,6 +55,6 @@ var ErrCopiesInDoubt = errors.New("copies differ or are unreadable")
 var ErrChoiceNotConfirmed = errors.New("this needs confirmation")
 
 // ErrNotInSync means that rebalance.Cluster.KeepCopy was refused, because the manager could not
-// confirm that a replica has caught up with its active. KeepCopy requires all replicas of the
-// affected vbuckets to have caught up, even those that it will replace.
+// confirm that a replica has caught up with its active. The replica may be the copy to keep, or one
+// that KeepCopy would replace.
 var ErrNotInSync = errors.New("may not be in sync")

@@ -42,8 +42,8 @@ type Membership string
 const (
 	// Active members may hold data.
 	Active Membership = "active"
-	// FailedOver members are out of service. They appear in no vbucket map, and a rebalance moves
-	// nothing to them until they are added back with rebalance.Cluster.AddBack.
+	// FailedOver members are out of service. The failover takes them out of the vbucket maps, and a
+	// rebalance moves nothing to them until they are added back with rebalance.Cluster.AddBack.
 	FailedOver Membership = "failed over"
 )
 
@@ -51,8 +51,8 @@ const (
 type Member struct {
 	Node
 	Membership Membership `json:"membership"`
-	// DiscardDiverged means that the next rebalance may delete those of the node's copies that have
-	// writes that their actives lack. It is set by adding the node back with the option
+	// DiscardDiverged means that a rebalance may delete those of the node's copies that have writes
+	// that their actives lack. It is set by adding the node back with the option
 	// rebalance.DiscardDiverged, and lasts until the node has been rebalanced.
 	DiscardDiverged bool `json:"discard_diverged,omitempty"`
 }

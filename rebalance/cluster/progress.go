@@ -164,7 +164,8 @@ func (s Stuck) String() string {
 // Step is one stage of a vbucket's move.
 type Step string
 
-// The steps of a move, in their usual order. There are two exceptions:
+// The steps of a move, in their usual order. A move skips the steps that it doesn't need. For
+// example:
 //
 //   - A move that only changes replicas skips StepTakeover and StepState, and runs StepActivate
 //     after StepCommit.
@@ -180,8 +181,8 @@ const (
 	// StepBackfill waits until the new copies have nearly all data, so that the takeover is short.
 	StepBackfill Step = "backfill"
 	// StepPersist waits until the new copies have written all of the active's data to disk. To let
-	// the disks keep up, the next vbucket's backfill waits for this step to end, unless the current
-	// vbucket is small.
+	// the disks keep up, the next vbucket's backfill normally waits for this step to end. It
+	// doesn't wait if the current vbucket is small.
 	StepPersist Step = "persist"
 	// StepTopology makes durable writes wait for a majority of the new chain as well as of the old
 	// chain, so that they are safe in both.
@@ -207,8 +208,8 @@ const (
 	StepOpen Step = "open"
 	// StepDelete deletes the copies that are no longer in any chain.
 	StepDelete Step = "delete"
-	// StepUndoTopology is the first step of aborting a move. It reverses StepTopology, so that
-	// durable writes only wait for the old chain again. This must happen before the streams to the
+	// StepUndoTopology is the first step of aborting a move that has reached StepTopology. It makes
+	// durable writes wait only for the old chain again. This must happen before the streams to the
 	// new copies are closed, or writes would wait for copies that no longer receive them.
 	StepUndoTopology Step = "undo-topology"
 	// StepUndoStreams closes the streams to the new copies, when a move is aborted. The copies are

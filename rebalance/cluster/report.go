@@ -125,7 +125,7 @@ type BucketReport struct {
 	// Nodes maps each node to the fraction, from 0 to 1, of that node's moves that were completed.
 	Nodes map[string]float64 `json:"nodes,omitempty"`
 	// Discarded lists the copies that were deleted although they had changes that their actives
-	// lack. A rebalance only does that if the node was added back with rebalance.DiscardDiverged.
+	// lack. That happens, for example, if the node was added back with rebalance.DiscardDiverged.
 	Discarded Divergence `json:"discarded,omitempty"`
 	// Evicts estimates how many documents the bucket has to delete to make room for the new copies.
 	// It is only set for an ephemeral bucket with the [AutoDelete] policy.

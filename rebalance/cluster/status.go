@@ -19,8 +19,8 @@ type Status struct {
 	// automatically.
 	Returns []Return `json:"returns,omitempty"`
 	// Failbacks lists the nodes to which the manager will automatically move active vbuckets back.
-	// These nodes were never failed over. They lost their actives to other nodes after a crash, or
-	// in an interrupted handover, which moves a node's actives away before a planned shutdown.
+	// These nodes lost their actives without a failover: after a crash, or in an interrupted
+	// handover, which moves a node's actives away before a planned shutdown.
 	Failbacks []string `json:"failbacks,omitempty"`
 	// Stopping names the nodes that have announced a clean stop of their engine. A node is listed
 	// until it has handed its actives over, or has stopped.

@@ -31,7 +31,7 @@ type Users struct {
 	// the reason. These nodes may still accept old passwords and roles.
 	//
 	// Behind ignores a change while the call that makes it is still running. It omits failed-over
-	// nodes, unless their engines still have a bucket.
+	// nodes, unless they still serve a bucket.
 	Behind map[string]string `json:"behind,omitempty"`
 }
 

@@ -220,8 +220,8 @@ type plannedBucket struct {
 	contents backup.Contents
 	// The existing field is the target cluster's bucket of the same name, or nil if there is none.
 	// The replaces field is true if the restore must delete and recreate that bucket, because it
-	// differs from the backup in a setting that can't be changed. A bucket with documents is never
-	// deleted.
+	// has the wrong number of replicas, or differs in a setting that can't be changed. A bucket
+	// with documents is never deleted.
 	existing *cluster.BucketStatus
 	replaces bool
 	// edits holds the settings that the restore will change in the existing bucket, to make it
@@ -229,8 +229,8 @@ type plannedBucket struct {
 	edits cluster.BucketSettings
 }
 
-// config returns the configuration that the bucket will have after the restore. Settings that the
-// backup lacks get their default values.
+// config returns a configuration with the number of vbuckets and the quota that the bucket will
+// have after the restore. If the backup lacks them, they get their default values.
 func (b *plannedBucket) config() cluster.BucketConfig {
 	config := cluster.BucketConfig{Name: b.Name, VBuckets: b.VBuckets, QuotaBytes: b.QuotaBytes}
 	if b.existing != nil && !b.replaces {
