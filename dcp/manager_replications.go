@@ -19,8 +19,8 @@ const (
 	replicationStarting replicationPhase = iota
 	replicationConnecting
 	replicationUp
-	// replicationStopping means that the replication is shutting down. New calls are queued, and
-	// make it start again afterwards.
+	// replicationStopping means that the replication is shutting down. New stream operations are
+	// queued, in case it starts again afterwards.
 	replicationStopping
 	// replicationDown: it gave up, or must stay closed for a while. It is restarted after a pause.
 	replicationDown
@@ -57,9 +57,9 @@ type replicationState struct {
 	// closed early when idle, because a caller may yet approve the rollback with
 	// [Manager.RollBack], which fails after a reconnect.
 	refusing bool
-	// held and heldFences queue the stream operations and the Fence calls that arrive while the
-	// replication isn't running. backlog is the number of stream operations without a result,
-	// whether they are queued or sent.
+	// held queues the stream operations that arrive while the replication isn't running, and
+	// heldFences the Fence calls that arrive while it is starting. backlog is the number of stream
+	// operations without a result, whether they are queued or sent.
 	held       []callReplicator
 	heldFences []callID
 	backlog    int
@@ -77,7 +77,7 @@ type replicationState struct {
 	suspected *NameInUseError
 	// findingRival is set while we ask the node whether the name is still in use.
 	findingRival bool
-	// refused is the error for all calls while we back off because the name is in use.
+	// refused is the error for new stream operations while we back off because the name is in use.
 	refused error
 	// outdated means that the replication must reconnect, usually because features or certificates
 	// have changed. Connections are numbered, and those up to outdatedTo have the old settings.
@@ -527,9 +527,9 @@ func (m *managerMachine) refresh(id callID) {
 	m.answer(id, nil)
 }
 
-// rebuildOutdated picks an idle replication whose settings, such as certificates, are outdated, and
-// makes it reconnect. It picks the next only when the previous one is up again, so that a bad
-// certificate breaks just one replication.
+// rebuildOutdated reconnects one replication that has outdated settings, such as certificates, and
+// no operation in progress. It picks the next only when the previous one is up again or has ended,
+// so that a bad certificate doesn't break all replications at once.
 func (m *managerMachine) rebuildOutdated() {
 	if m.rebuilding != (replicationKey{}) || len(m.prepares) > 0 {
 		return
@@ -694,7 +694,7 @@ func (m *managerMachine) handleForeignNuked(ended int, err error, now time.Time)
 			continue
 		}
 		// The engine claimed that the vbucket already has a stream. If no other process had a
-		// connection, that stream must be ours, so reconnect once the replication is idle.
+		// connection, that stream must be ours, so reconnect once no operation is in progress.
 		if s, ok := m.replications[m.key(r.desired, r.vb)]; ok && err == nil && m.needsRestore(r) {
 			s.outdated, s.outdatedTo = true, s.incarnation
 		}

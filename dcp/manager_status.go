@@ -27,7 +27,7 @@ type Status struct {
 	Orphaned []uint16
 	// Heard is when each node last sent a byte over one of this manager's replications. Even idle
 	// connections carry a NOOP about every second, so a recent time shows that the node's engine is
-	// alive. The times never decrease.
+	// alive. A node's time can decrease when one of its replications is removed.
 	//
 	// A node is listed from its first byte until the manager has no more replications with that
 	// node.

@@ -81,7 +81,7 @@ type metrics struct {
 	// no replication.
 	expected []string
 	// setup is the histogram of how long streams took to open, summed over the replications that no
-	// longer exist. Keeping it means that the exported totals never decrease.
+	// longer exist. It keeps the exported totals from dropping when a replication is removed.
 	setup durations
 	// unregistered is closed when the last process has ended and the metrics are unregistered.
 	unregistered chan struct{}

@@ -76,8 +76,8 @@ func (RawShutDone) rawEffect()    {}
 // slow from one that is stuck.
 type RawTraffic struct {
 	// Progress returns a counter that rises with each CONTROL frame on the connection, and with
-	// each frame of the vbucket's stream. Whenever the counter rises, the vbucket's pending stream
-	// operation gets more time.
+	// each frame of the vbucket's stream. A rise counts as progress for the vbucket's pending
+	// stream operation.
 	Progress func(vb uint16) uint64
 	// Unwritten reports whether frames from a [RawInject] are still waiting to be written to the
 	// given socket.

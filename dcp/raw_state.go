@@ -13,8 +13,7 @@ import (
 // compares opaques and call IDs for equality, so their actual values don't matter. These functions
 // map each value to a small number, which is encoded in its place.
 //
-// Return a negative number for a value that can't appear in any future input. The encoding doesn't
-// distinguish between such values.
+// Return a negative number for a value that can't appear in any future input.
 type RawNames struct {
 	Opaque func(mcbp.Opaque) int
 	Call   func(RawCall) int
@@ -238,8 +237,8 @@ func (w *stateWriter) call(call *streamCall) {
 	}
 }
 
-// requests encodes the STREAM_REQs that await a reply, each as its vbucket and opaque, in a fixed
-// order.
+// requests encodes the latest STREAM_REQ of each unfinished add or takeover, as its vbucket and
+// opaque, in a fixed order.
 func (w *stateWriter) requests(m *consumerMachine) {
 	type request struct {
 		vb   uint16

@@ -111,8 +111,8 @@ func (t *traffic) lastHeard(consumer string) map[string]time.Time {
 	return last
 }
 
-// follow is called when the replication has reconnected, and so has a new relay whose counters
-// start at zero. It saves the totals so far, so that they can be added to the new relay's counters.
+// follow is called when the replication has connected, and so has a new relay whose counters start
+// at zero. It saves the totals so far, so that they can be added to the new relay's counters.
 func (r *replicationTraffic) follow(next *relay.Relay) {
 	r.all.mu.Lock()
 	defer r.all.mu.Unlock()

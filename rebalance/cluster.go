@@ -382,9 +382,10 @@ func (c *Cluster) closeStore() error {
 	return err
 }
 
-// ResumesRebalances reports whether a running rebalance would survive the shutdown or crash of this
-// manager. If every active node has an agent, it does: the next manager to open the store resumes
-// it. [Report].RetryOf then links the resumed rebalance to the original one.
+// ResumesRebalances reports whether a rebalance that an operator has started would survive the
+// shutdown or crash of this manager. If every active node has an agent, it does: the next manager
+// to open the store resumes it. [Report].RetryOf then links the resumed rebalance to the original
+// one.
 func (c *Cluster) ResumesRebalances() bool { return c.control.Resumes() }
 
 // Close stops managing the cluster: it ends a running rebalance and closes all connections, and

@@ -218,9 +218,9 @@ var commandRules = ruleBook(
 	&rule{shape{opcode: OpGetErrorMap, scope: ofConnection, extras: noExtras, value: required}, valueOf(2)},
 )
 
-// answerRules are the layouts of responses to commands outside DCP. A rule only restricts the value
-// of a successful response. An error response may have any value, because that is just an
-// explanation.
+// answerRules are the layouts of responses to commands outside DCP. A response's value is only
+// checked if the command has succeeded. An error response may have any value, because that is just
+// an explanation.
 var answerRules = ruleBook(
 	answerRule(OpHello, absent, valuesOf(featureLen)),
 	answerRule(OpSASLListMechs, absent, anyValue),

@@ -9,8 +9,8 @@ import "sync"
 const MaxBuffer = 4 << 20
 
 // maxAssembled is the size of the longest frame that the relay collects whole in its buffer before
-// forwarding it. Longer frames are forwarded in pieces. A buffer can always grow to this size,
-// whereas the number of larger buffers is limited.
+// forwarding it. Longer frames are forwarded as their bytes arrive. A buffer can always grow to
+// this size, whereas the number of larger buffers is limited.
 const maxAssembled = 512 << 10
 
 // bufferSizes lists the sizes that a buffer can have; an index into it is called a size class. The

@@ -265,8 +265,8 @@ func (w *stallWatch) arm() error {
 	case o.records && left >= o.stall:
 		return nil
 	case o.records:
-		// With TLS, a write that times out breaks the connection. So instead of a short deadline,
-		// set one that covers the whole stall timeout.
+		// With TLS but without [UnderTLS], a write that times out breaks the connection. So instead
+		// of a short deadline, set one that covers the whole stall timeout.
 		o.deadline = limit.Add(span)
 	case left >= span/2 && !o.deadline.After(limit):
 		return nil

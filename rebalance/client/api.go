@@ -284,9 +284,9 @@ type Manager struct {
 type EtcdMember struct {
 	Endpoint string `json:"endpoint"`
 	Version  string `json:"version,omitempty"`
-	// Problem says why the etcd member can't be used. The flags identify two problems: Full means
-	// that etcd has no space left, and Outdated means that the member's etcd version is too old to
-	// be supported.
+	// Problem says why the etcd member can't be used. Full means that etcd has no space left.
+	// Outdated means that the member's etcd version is too old to be supported, even if the member
+	// works.
 	Problem  string `json:"problem,omitempty"`
 	Full     bool   `json:"full,omitempty"`
 	Outdated bool   `json:"outdated,omitempty"`

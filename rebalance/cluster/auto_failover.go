@@ -48,8 +48,9 @@ type AutoFailoverSettings struct {
 	// KeepDurable makes the manager refuse an automatic failover if too few copies are left to
 	// guarantee that every durable write survives. It is true by default.
 	KeepDurable *bool `json:"keep_durable,omitempty"`
-	// StopRebalance lets the manager stop a running rebalance when a node needs to be failed over.
-	// Otherwise the failover waits until the rebalance has ended. It is true by default.
+	// StopRebalance lets the manager stop a rebalance that an operator has started, when a node
+	// needs to be failed over. Otherwise the failover waits until that rebalance has ended. It is
+	// true by default.
 	StopRebalance *bool `json:"stop_rebalance,omitempty"`
 	// DiskPeriod lets a bad disk lead to a failover. A node counts as down if its disk has been
 	// failing for 60 % of this period, or has been hanging for the whole period. The range is 5 s
@@ -118,9 +119,9 @@ type Incident struct {
 	// Refused is why the manager most recently refused to fail the nodes over. It is empty if the
 	// nodes were failed over.
 	Refused AutoFailoverRefusal `json:"refused,omitempty"`
-	// Planned means that the nodes were not faulty: they asked to hand over their active vbuckets
-	// before a clean stop, and the failover was part of that. If Refused is set too, the handover
-	// was declined or not completed.
+	// Planned means that the incident is not a reaction to a fault: the nodes asked to hand over
+	// their active vbuckets before a clean stop. If Refused is set too, the handover was declined
+	// or not completed.
 	Planned bool `json:"planned,omitempty"`
 	// Steps are in chronological order.
 	Steps []IncidentStep `json:"steps"`
@@ -144,8 +145,8 @@ type AutoFailoverDecision struct {
 	// Reason explains Refused.
 	Reason string `json:"reason,omitempty"`
 	// Waiting lists the buckets for which the failover was refused as unsafe. They wait for the
-	// nodes to return, while the nodes are failed over in all other buckets. Waiting is empty if
-	// the failover was refused for the whole cluster.
+	// nodes to return, while the failover goes ahead in any other buckets. Waiting is empty if the
+	// reason in Refused concerns the cluster rather than particular buckets.
 	Waiting []string  `json:"waiting,omitempty"`
 	At      time.Time `json:"at"`
 }

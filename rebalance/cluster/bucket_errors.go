@@ -57,8 +57,8 @@ type BucketSizeError struct {
 	Bucket string
 	// Has is the number of vbuckets on the node, and Needed the number that this cluster needs.
 	Has, Needed int
-	// Documents is true if the bucket on the node contains documents. Only its number of vbuckets
-	// keeps the cluster from using that bucket and its documents.
+	// Documents means that the bucket on the node is known to contain documents. With the right
+	// number of vbuckets, the cluster could have taken over that bucket and its documents.
 	Documents bool
 }
 

@@ -14,8 +14,9 @@ const (
 	// Balanced means that no operation is running or pending, and a rebalance would
 	// have nothing to move.
 	Balanced Condition = "balanced"
-	// Settled means that it is safe to take one machine out of service. The cluster is [Healthy]
-	// and [Balanced], no node is failed over or shutting down, and no maintenance window is open.
+	// Settled is the condition to wait for before taking a machine out of service. The cluster is
+	// [Healthy] and [Balanced], no node is failed over or shutting down, and no maintenance window
+	// is open.
 	Settled Condition = "settled"
 )
 

@@ -40,11 +40,11 @@ type Config struct {
 	// Set NodesOnlySeed if there are standby managers, because a standby's list of nodes may be
 	// outdated by the time it becomes the leader.
 	NodesOnlySeed bool
-	// DiskSpace maps a node's name to the disk space available for its buckets' files, in bytes.
-	// Before a rebalance, the manager checks that the nodes have room for their new copies. Unlike
-	// embedded nodes, real KV engines don't report their free space, so the check relies on this
-	// field or on the node's agent, which measures the disk. If both are available, the lower
-	// figure is used.
+	// DiskSpace maps a node's name to the total disk space that its buckets' files may use, in
+	// bytes. Before a rebalance, the manager checks that the nodes have room for their new copies.
+	// Unlike embedded nodes, real KV engines don't report their free space, so the check relies on
+	// this field or on the node's agent, which measures the disk. If both are available, the one
+	// that leaves less room applies.
 	DiskSpace map[string]int64
 	// Credentials are the manager's user and password on every node.
 	Credentials kv.Credentials
@@ -60,8 +60,8 @@ type Config struct {
 	// Mechanisms are the SASL mechanisms to use, preferred first; see [kv.Endpoint].
 	// Empty means all.
 	Mechanisms []kv.Mechanism
-	// AllowPlainAuth allows sending the password over an unencrypted connection. It is required
-	// even for connections to the local machine.
+	// AllowPlainAuth allows sending the password over an unencrypted connection. Without it, that
+	// is refused even for connections to the local machine.
 	AllowPlainAuth bool
 	// Dial opens all connections, and must return soon after its context ends. Nil means a
 	// net.Dialer.
