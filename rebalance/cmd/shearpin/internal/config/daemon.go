@@ -123,8 +123,8 @@ func (a *Agent) checkEnginePEM(ck *checker, c *daemon.Config) {
 // AllowEngineProblems makes [Agent.CheckFiles] warn about two problems that it would otherwise
 // report as errors. Both only affect the engine, so the agent can still start:
 //
-//   - The engine's executable is missing. The agent never runs it, and the engine may be installed
-//     in another container.
+//   - The engine's executable is missing. The agent doesn't start the engine, which may be
+//     installed in another container.
 //   - A certificate file is in a form that the engine can't parse. A running engine then keeps
 //     using its previous certificate.
 func (a *Agent) AllowEngineProblems() { a.allowsEngineProblems = true }

@@ -45,8 +45,8 @@ func Check(path string) (c *Config, warnings Errors, err error) {
 }
 
 // Parse is like [Load], but takes the file's content instead of reading it. The path is only used
-// in error messages, and to resolve relative paths. Parse also makes those checks of [Check] that
-// need no access to files.
+// in error messages, and to resolve relative paths. Like [Check], Parse also rejects a control
+// socket whose folder has too long a path.
 func Parse(path string, data []byte) (*Config, error) {
 	c, wrong := parse(path, data)
 	if len(wrong) == 0 {

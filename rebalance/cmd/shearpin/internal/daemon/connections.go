@@ -49,8 +49,9 @@ func shareConnections(settings object, openFiles uint64) {
 	// Clients get at least half of what the operator asked for.
 	system := min(wanted/2, defaultSystemConnections)
 	clients := wanted - system
-	// Replication needs about three connections per bucket for each other node. So give any spare
-	// file descriptors to the system ports, even if the total then exceeds the operator's value.
+	// Replication needs about three connections per bucket for each other node. So use spare file
+	// descriptors to raise the system ports' limit towards its default, even if the total then
+	// exceeds the operator's value.
 	if room := roomForConnections(openFiles); room > wanted {
 		system = min(room-clients, defaultSystemConnections)
 	}

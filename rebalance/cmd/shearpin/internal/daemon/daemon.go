@@ -96,8 +96,8 @@ var errLocked = errors.New("it is locked")
 func unlock(lock *os.File) { _ = lock.Close() }
 
 // prepare gets the daemon's folder ready for a start: it locks the folder, and writes the
-// configuration files. It does so at every start, which repairs any damaged file. The daemon would
-// hang for ever on a damaged password file.
+// configuration files. It does so at every start, because the daemon would hang for ever on a
+// damaged password file.
 func (c *Config) prepare(ctx context.Context) (running *os.File, err error) {
 	if err := os.MkdirAll(c.path("log"), 0o700); err != nil {
 		return nil, err

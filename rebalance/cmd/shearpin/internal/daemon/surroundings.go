@@ -36,8 +36,8 @@ func (c *Config) readLaunch() (l launch) {
 // container, its installation folder and its limit on open files.
 //
 // It ignores failures, such as a full disk or a system without cgroups, so that the engine still
-// starts. Without these files, the agent reports the memory of the whole machine, and doesn't
-// adjust the engine's connection limits.
+// starts. Without these files, the agent reports the memory of the whole machine, and can't fit the
+// engine's connection limits to its limit on open files.
 func (c *Config) recordSurroundings() {
 	if own, err := os.ReadFile("/proc/self/cgroup"); err == nil {
 		_ = replace(c.path(hoststat.CgroupFile), own)

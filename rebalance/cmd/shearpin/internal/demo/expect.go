@@ -31,7 +31,7 @@ type observations struct {
 	// healing is nil unless a node was killed, and the cluster has recovered.
 	healing *Healing
 	// twoActives lists the vbuckets that had two actives. The demo only watches for that if it
-	// kills or freezes a process.
+	// kills or freezes an agent or a manager.
 	twoActives []workload.TwoActives
 	// abort is how long after the injected fault the rebalance was reported as failed. It is nil if
 	// no fault struck, or if the rebalance didn't fail.

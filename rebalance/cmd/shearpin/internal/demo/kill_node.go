@@ -23,7 +23,7 @@ const KillNode = "kill-node"
 var healing = rebalance.AutoFailoverSettings{Mode: rebalance.AutoFailoverOn, After: 1, RebuildAfter: 2, AddBackAfter: 1}
 
 // lossWindow is the demo's tolerance for data loss when it kills a node. The demo fails if a lost
-// write was durable, or was acknowledged more than this long before the kill.
+// write was durable, or was acknowledged more than this long before or after the kill.
 const lossWindow = time.Second
 
 // Healing describes how the cluster recovered from the loss of a node.

@@ -42,8 +42,8 @@ type Leaving struct {
 	// Key is the SHA-256 of the host's agent key, which distinguishes the host from a successor at
 	// the same address.
 	Key string `json:"key"`
-	// Cleared means that the files that were generated for this host, including its private keys,
-	// have been removed from the operator's folder. A new host can then reuse the name.
+	// Cleared means that the host's subfolder has been moved to [Retired], and the other copies of
+	// its keys have been deleted. A new host can then reuse the name.
 	Cleared bool `json:"cleared,omitempty"`
 }
 

@@ -9,10 +9,10 @@ import (
 // another operator changes the cluster. To detect that, the folder and the machines all keep a
 // history of changes.
 //
-// Each plan adds two lines with random IDs to the folder's history: one before it changes the first
-// machine, and one when it has finished. Both times, it sends the history to all machines that are
-// up. So a folder is up to date if its history contains the last line of every machine's history.
-// This works without a leader or a quorum.
+// A plan that applies the folder's edits adds two lines with random IDs to the folder's history:
+// one before it changes the first machine, and one when it has finished. Both times, it sends the
+// history to all machines that are up. So a folder is up to date if its history contains the last
+// line of every machine's history. This works without a leader or a quorum.
 //
 // The machines store the history in /var/lib/shearpin-machines. Releases before 0.7 keep no history
 // at all.

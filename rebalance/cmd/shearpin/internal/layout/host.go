@@ -68,8 +68,8 @@ func ParseHost(text string) (Host, error) {
 }
 
 // checkAddress rejects an address at which no machine could be reached, such as a multicast address
-// or a malformed host name. Only hosts that are being added are checked, so an existing cluster
-// with such an address can still be managed.
+// or a malformed host name. It isn't applied when cluster.json is read, so an existing cluster with
+// such an address can still be managed.
 func checkAddress(address string) error {
 	if ip, err := netip.ParseAddr(address); err == nil {
 		if ip = ip.Unmap(); !ip.IsGlobalUnicast() && !ip.IsLoopback() && !(ip.Is4() && ip.IsLinkLocalUnicast()) {

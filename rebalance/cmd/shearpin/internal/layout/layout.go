@@ -43,8 +43,8 @@ type Cluster struct {
 	// SystemPort is a separate port on the engines that is reserved for managers and replication.
 	// It is 0 if the engines have no such port.
 	SystemPort int `json:"system_port,omitempty"`
-	// Addresses maps a host's name to further addresses at which clients may reach it. Their only
-	// effect is that the host's certificates cover them.
+	// Addresses maps a host's name to further addresses at which clients may reach it. The host's
+	// certificates cover them, but no configuration file uses them.
 	Addresses map[string][]string `json:"addresses,omitempty"`
 	// AddsBack means that the generated manager configurations turn on automatic add-back of
 	// failed-over nodes. It is false for clusters that were created by an earlier release, so that
@@ -55,13 +55,13 @@ type Cluster struct {
 	// were created before the field existed, which was added in 0.9.
 	HandsOver bool `json:"hands_over,omitempty"`
 
-	// Change is the latest change to the machines, such as retiring or replacing a host, whether or
-	// not it has finished. Merely adding nodes doesn't count. It is nil if there has been no such
-	// change.
+	// Change is the latest change to the machines, such as retiring or replacing a host, or nil.
+	// Merely adding nodes doesn't count. A finished change is kept until nodes are added or the CAs
+	// are replaced.
 	Change *Change `json:"change,omitempty"`
 
-	// The field stored is true if this value was loaded from cluster.json. The field unfinished is
-	// true if the latest [Change] has not been fully applied to the machines.
+	// The field stored is true if this value was loaded from an existing folder. The field
+	// unfinished is true if the latest [Change] has not been fully applied to the machines.
 	stored, unfinished bool
 	// recovering is set by [Cluster.DeclareLost]. It lifts the rule in [Cluster.Alter] that only
 	// one manager's machine may be retired at a time.
@@ -85,9 +85,9 @@ type Request struct {
 	// Follows is the command line of the most recent finished [Change]. It is set when a new Change
 	// begins, so that an operator who repeats a finished command can be warned.
 	Follows string
-	// PresumedDown lists the hosts that this command retires while an earlier [Change] is still
-	// unfinished. An operator may only do that to hosts that are down, so the plan verifies that
-	// these hosts don't respond.
+	// PresumedDown lists the hosts that this command retires while an earlier retirement or
+	// recovery is still unfinished, except those that were still being added. The listed hosts must
+	// be down, so the plan verifies that they don't respond.
 	PresumedDown []Host
 }
 

@@ -191,7 +191,8 @@ func stillThere(l layout.Leaving) []Condition {
 }
 
 // isThere returns conditions that hold if a retired host is up and still has its agent key. Unlike
-// those from [stillThere], they are hidden from the operator and print nothing.
+// those from [stillThere], they don't appear in the list of steps, and don't warn that a machine
+// was skipped.
 func isThere(l layout.Leaving) []Condition {
 	return []Condition{{Command: locally("is_up", l.Address)}, {Command: on(l.Host(), "has_key", l.Key)}}
 }

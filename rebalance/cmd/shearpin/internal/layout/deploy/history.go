@@ -17,7 +17,8 @@ const compareFolder = "Check that the folder is up to date"
 // claim adds a step that locks the machines against other operators' commands. The step fails if
 // the machines have recorded a change that is missing from this operator's [layout.History].
 //
-// Joining hosts that haven't been set up yet are ignored, because they aren't part of the cluster.
+// It ignores the history of joining hosts that haven't been set up yet, because they aren't part of
+// the cluster.
 func (pl Planner) claim(p *Plan, joining []layout.Host, leaving []layout.Leaving) {
 	p.require("Lock the machines, and check that the folder is up to date",
 		pl.compare("new_run;", joining, leaving), "No machine has been changed.")

@@ -20,8 +20,8 @@ func (pl Planner) recoverStore(args string) string {
 // ForecastPlan returns a read-only plan that previews a recovery from the loss of etcd's quorum. It
 // checks that a recovery is necessary and possible, and prints which data would be lost.
 //
-// The plan needs the engine password that the machines have now, so run it before folder.Write
-// generates a new one.
+// Run it before folder.Write, which gives the operator's folder a new engine password that the
+// machines don't have yet.
 func (pl Planner) ForecastPlan() *Plan {
 	p, manager := &Plan{}, pl.Hosts[0]
 	p.add(compareFolder, pl.compare("", pl.Named(pl.Change.Joining), pl.Change.Leaving))

@@ -22,7 +22,8 @@ type Rolling struct {
 	// Force installs the package even if its release may be unable to read the store.
 	Force bool
 	// The caller sets StoreTooNew if no manager leads because the installed release can't read the
-	// store. The upgrade then skips the steps that need a leader.
+	// store. The upgrade then doesn't check or back up the store, and doesn't wait between
+	// machines.
 	StoreTooNew bool
 	// Command is an optional shell command from the operator. It runs on each machine while that
 	// machine's engine is stopped.
@@ -108,8 +109,9 @@ func unfinishedCommand(dir string) string {
 //   - r has Abandon set, so that the operator can give up.
 func (r *Rolling) mayReplaceWork() bool { return r.Command != "" || r.Package != "" || r.Abandon }
 
-// protectOtherWork makes the plan fail if a different rolling restart or upgrade is unfinished. It
-// does nothing if r may supersede that work: see [Rolling.mayReplaceWork].
+// protectOtherWork makes the plan fail if a different rolling restart or upgrade is unfinished, and
+// r wouldn't complete its work. It does nothing if r may supersede that work: see
+// [Rolling.mayReplaceWork].
 //
 // The plan's last step must be the one that fetches the progress markers, because the check is
 // appended to that step and reads them.
@@ -208,8 +210,8 @@ func (pl Planner) RollingPlan(work Rolling) *Plan {
 	// restart is over. Skip both after a forced upgrade, because the new release may be unable to
 	// read the store, and then no manager can lead.
 	if !r.Force {
-		// Wait for the cluster to be healthy, but ignore problems that only affect newly started
-		// clients. The restart or upgrade may not have cured those, and waiting for them could take
+		// Wait for the cluster to be healthy, but ignore problems that keep new clients from
+		// working. The restart or upgrade may not have cured those, and waiting for them could take
 		// forever.
 		r.settle("--ignore-clients")
 		end = r.recordEnd() + "; " + end
