@@ -66,8 +66,8 @@ func awaitYes(s streams) error {
 }
 
 // prepare takes a snapshot of the cluster folder, and then calls the given function to edit the
-// folder. The snapshot lets [folderFlags.withLock] undo the edits if the command stops before
-// applying them to any machine.
+// folder. The snapshot lets [folderFlags.withLock] undo the edits if the command ends without
+// having changed a machine or printed a script.
 func (f *planFlags) prepare(write func() error) error {
 	if err := folder.TakeSnapshot(f.Folder); err != nil {
 		return err

@@ -47,11 +47,11 @@ func (f *folderFlags) cluster() (*layout.Cluster, error) {
 
 var errPlanRunning = errors.New("another command is working on these machines: run this again when it has ended")
 
-// withLock calls the given function while no other command can use the folder. The folder of a new
-// cluster need not exist yet.
+// withLock calls the given function while no other command can change the folder or run a plan from
+// it. The folder of a new cluster need not exist yet.
 //
-// The folder must keep matching the machines. So if the function stops before applying its edits to
-// any machine, withLock undoes those edits.
+// The folder must keep matching the machines. So if the function edits the folder, but neither
+// changes a machine nor prints a script, withLock undoes those edits.
 func (f *folderFlags) withLock(s streams, work func() int) int {
 	dir, err := os.Open(f.Folder)
 	if err != nil {

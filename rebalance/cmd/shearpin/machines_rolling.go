@@ -311,9 +311,9 @@ func handedOver(status client.Status, node string) (out bool, missing []string) 
 		!slices.ContainsFunc(status.Buckets, func(b rebalance.BucketStatus) bool {
 			return b.Map.Lost > 0 || b.Map.Nodes[node] != rebalance.CopyCount{}
 		})
+	if !out {
 		// Don't wait for the cluster to be balanced. An interrupted graceful failover leaves it
 		// unbalanced, and the rebalance that fixes this only runs after the machine's restart.
-	if !out {
 		status.Buckets = slices.Clone(status.Buckets)
 		for i := range status.Buckets {
 			status.Buckets[i].Map.Moving = 0

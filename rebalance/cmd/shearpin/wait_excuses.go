@@ -78,7 +78,8 @@ func outOfMemoryOn(node rebalance.NodeStatus, buckets []rebalance.BucketStatus) 
 // status.ClientProblems, it removes the problems that this node already has, and those of the
 // management port.
 //
-// Other problems remain, so that a rolling restart stops once it has locked clients out of a node.
+// Other kinds of problems remain, so that a rolling restart stops once it has locked clients out of
+// a node.
 func forTurn(status client.Status, node string) client.Status {
 	isOwn := func(p rebalance.HealthProblem) bool { return !p.IsManagement && slices.Contains(p.Nodes, node) }
 	all := status.ClientProblems

@@ -81,8 +81,8 @@ func failover(nodes []string) string { return command("failover", nodes...) }
 
 // Automatic failover.
 
-// NodesDownWatched is the advice for nodes that are down, if automatic failover is on and hasn't
-// refused to fail them over. Otherwise [NodesDown] applies.
+// NodesDownWatched is the advice for nodes that are down, if automatic failover is on and is
+// expected to fail them over. It is used instead of [NodesDown].
 func NodesDownWatched(nodes []string) Advice {
 	return Advice{
 		"Start " + And(nodes) +
@@ -579,8 +579,8 @@ func MajorityLost(names ...string) Advice {
 	}
 }
 
-// TooFewManagers advises adding a third manager. Each manager's machine runs one etcd member, and
-// with only two members, losing either one stops etcd.
+// TooFewManagers advises adding a third manager. It is for an etcd with only two members, which
+// stops if either one is lost.
 func TooFewManagers() Advice {
 	return Advice{"Add a third manager. For a cluster that init made", command("machines add") + " NAME=ADDRESS"}
 }

@@ -27,8 +27,8 @@ func DropConflictingCollection(bucket, version, other string) Advice {
 	}
 }
 
-// DropBothCollections returns the advice for two collections that were given the same ID on
-// different nodes, and must both be deleted. The parameter version identifies one of the two, so
+// DropBothCollections returns the advice for two scopes or collections that were given the same ID
+// on different nodes, and must both be deleted. The parameter version identifies one of the two, so
 // callers offer the advice once for each.
 func DropBothCollections(bucket, version string) Advice {
 	return Advice{

@@ -41,16 +41,17 @@ type catchUp struct {
 	// history[i] has the scopes and collections of backups[i].
 	backups []entry
 	history []layout
-	// target holds the target bucket's recent changes, which [catchUp.readTarget] fetches so that
-	// they can be checked for client writes.
+	// target holds the changes that [catchUp.readTarget] last fetched from the target bucket, so
+	// that they can be checked for client writes.
 	target reading
 	// hasWritten means that all changes have been written to the bucket, and it only remains to
 	// verify them.
 	hasWritten bool
 }
 
-// A reading is a temporary backup of the target bucket's recent changes. A [catchUp] uses it to
-// check that no client has written to that bucket.
+// A reading is a temporary backup of the target bucket's changes since the checkpoint, or of the
+// whole bucket if there is no usable checkpoint. A [catchUp] uses it to check that no client has
+// written to that bucket.
 type reading struct {
 	entry
 	layout

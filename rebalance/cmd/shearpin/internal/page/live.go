@@ -26,11 +26,12 @@ type Source struct {
 // viewers share the same polls.
 type Live struct {
 	source Source
-	// Recent must be fed the cluster's events from the moment the manager starts, even while nobody
-	// is viewing the page. People usually only open the page after something has gone wrong.
+	// Recent must be fed the cluster's events from the moment the manager opens the cluster, even
+	// while nobody is viewing the page. People usually only open the page after something has gone
+	// wrong.
 	Recent Recent
-	// History must be fed the cluster's events from the moment the manager starts, like Recent. The
-	// caller must also run [History.Record].
+	// History must be fed the cluster's events from the start, like Recent. The caller must also
+	// run [History.Record].
 	History *History
 
 	mu sync.Mutex

@@ -147,7 +147,7 @@ func (m *Manager) janitor(ctx context.Context, _ *http.Request) (client.Janitor,
 
 // addProblems adds one bucket's failures to the two maps of a response, which are keyed by bucket
 // name. The first map gets the text of every failure. The second also gets the details of the held
-// vbuckets, which the janitor has left unchanged because it can't repair them safely.
+// vbuckets, which the janitor or a failover could not change safely.
 func addProblems(
 	problems map[string][]string, held map[string][]rebalance.HeldVBucket, bucket string, errs []error, byVB map[uint16]error,
 ) {

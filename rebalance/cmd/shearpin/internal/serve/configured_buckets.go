@@ -176,7 +176,7 @@ func (m *Manager) startCreating(buckets []rebalance.BucketConfig) {
 	})
 }
 
-// isCreating reports whether the manager is still creating the buckets that its configuration file
+// isCreating reports whether the manager may still be creating buckets that its configuration file
 // lists.
 func (m *Manager) isCreating() bool {
 	m.mu.Lock()

@@ -58,8 +58,8 @@ type Manager struct {
 	// still accept connections. It is nil while no lost machines are being watched.
 	lostButAnswering atomic.Pointer[[]rebalance.Node]
 	// standbyCertificates lists the standby managers' certificate chains that expire soon.
-	// etcdCertificates lists the certificate chains of all etcd members. Both are nil unless this
-	// manager is the leader and its store is in etcd.
+	// etcdCertificates lists the chains that etcd's members have presented, whatever their expiry.
+	// Both are nil unless this manager is the leader and its store is in etcd.
 	standbyCertificates atomic.Pointer[[]client.ManagerCertificate]
 	etcdCertificates    atomic.Pointer[[]cluster.CertificateExpiry]
 

@@ -35,20 +35,20 @@ func Comparisons(buckets []cluster.BucketStatus) (found []Finding) {
 }
 
 // cure is the key by which differing or unreadable copies are grouped: a single recommended command
-// can repair all copies that have the same cure.
+// covers all copies that have the same cure.
 //
 // The field keep names the node whose copy should be kept, if that is known. The field outside
 // names a node that has left the vbucket's chain, but may have the correct copy. See
 // [cluster.DifferingCopies].
 type cure struct {
 	keep, outside string
-	// holders names the nodes that have copies of the vbucket, if the operator has to choose which
-	// copy to keep. One keep-copy command keeps the copies of a single node, so only vbuckets on
-	// the same nodes can be grouped.
+	// holders names the nodes that have copies of the vbucket. It is only set if the recommended
+	// command is a keep-copy whose node the operator has to choose. That command keeps the copies
+	// of a single node, so only vbuckets on the same nodes can be grouped.
 	holders string
 }
 
-// copyGroup is a set of vbuckets that a single recommended command can repair. The field names
+// copyGroup is a set of vbuckets that a single recommended command covers. The field names
 // describes their affected copies, as in "vb 7 on n1".
 type copyGroup struct {
 	cure

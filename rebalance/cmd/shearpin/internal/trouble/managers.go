@@ -103,9 +103,8 @@ func ManagerFailures(m *client.Managers) (found []Finding) {
 	return found
 }
 
-// ManagerAdvice returns advice for a cluster in which managers or etcd members are down, or are too
-// few to survive a failure. The list of members is used to find the node name of each affected
-// machine.
+// ManagerAdvice returns advice for a cluster in which managers or etcd members are down, or etcd
+// has only two members. The list of members is used to find the node name of each affected machine.
 func ManagerAdvice(m *client.Managers, members []cluster.Member) (all []advice.Advice) {
 	if m == nil {
 		return nil

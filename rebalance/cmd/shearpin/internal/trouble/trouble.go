@@ -24,7 +24,7 @@ const (
 	// operator steps in.
 	Critical Level = "critical"
 	// Warning means that the cluster is less able to survive a failure, for example because
-	// replicas are missing, or that an operation has failed.
+	// replicas are missing, or that something has failed or needs attention.
 	Warning Level = "warning"
 	// Note is not a problem, but explains what the cluster is doing.
 	Note Level = "note"
@@ -170,7 +170,8 @@ func Of(s client.Status, broken []cluster.ReplicationRecord) Report {
 
 // Advice returns the manager's advice from the status, with two adjustments:
 //   - It takes account of an unfinished rolling restart or replacement of machines.
-//   - If a rebalance is recommended, anything that must be fixed before that rebalance comes first.
+//   - If a rebalance is recommended, but diverged copies or an engine that refuses to load a bucket
+//     would make it fail, the advice about those comes first.
 func Advice(s cluster.Status) []cluster.Remedy {
 	s.Advice = allowForRestart(s)
 	if s.Replacement.Unfinished {
