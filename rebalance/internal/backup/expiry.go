@@ -53,7 +53,8 @@ func (s *source) exceededLimits(ctx context.Context) (map[uint32]int64, error) {
 // postponeLimits decides which collections get the backup's maxTTL only after their documents have
 // been restored, so that the maxTTL doesn't shorten the documents' expiries.
 //
-// It warns about each existing collection that will keep a different maxTTL from the backup's.
+// It warns if a collection has a maxTTL in the backup, but will keep a different setting in the
+// bucket.
 func (r *restoration) postponeLimits(ctx context.Context, exceeded map[uint32]int64) error {
 	whole := r.policy.WholeManifest || r.policy.CatchUp
 	lifted := map[uint32]int64{}

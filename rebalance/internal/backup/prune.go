@@ -26,9 +26,9 @@ var (
 // pruner deletes the unreadable documents from one node's copies of a bucket.
 type pruner struct {
 	client *kv.Client
-	// The reader named values fetches whole documents, and is used to find damaged values, which
-	// the engine fails to read from disk. The reader named keys fetches only keys, so it can
-	// identify the damaged documents.
+	// Neither reader receives any values. But the one named values makes the engine read them from
+	// disk, so it runs into the damage. The one named keys doesn't, so it can identify the damaged
+	// documents.
 	values, keys tailReader
 	saved        prunedKeys
 	deleted      int

@@ -256,9 +256,8 @@ const loadGrace = 5 * time.Second
 
 // loadFiles makes the engine load the vbucket files that it has downloaded from another node.
 //
-// It uses a dedicated connection, so that stopping the worker doesn't cut the load short. If the
-// connection closes during the load, engine 8.0 refuses to change the vbucket's state until it is
-// restarted.
+// It uses a dedicated connection, which can outlive the worker by [loadGrace]. If the connection
+// closes during the load, engine 8.0 refuses to change the vbucket's state until it is restarted.
 func (w *worker) loadFiles(ctx, fence context.Context, r workercmd.LoadFiles) error {
 	conn, err := w.Dial(w.node, w.bucket)
 	if err != nil {

@@ -74,9 +74,9 @@ func sameStreams(a, b []dcp.ReplicationStatus) bool {
 	})
 }
 
-// isSettled reports whether the copies are in a state that can't change without their seqnos
-// changing too, so that polling only the seqnos is enough. That requires every copy to be an active
-// or a replica, not to be in the middle of a snapshot, and to have all its changes on disk.
+// isSettled reports whether a change of the copies would show in the engine's list of seqnos, so
+// that polling that list is enough. That requires every copy to be an active or a replica, not to
+// be in the middle of a snapshot, and to have all its changes on disk.
 func (r reading) isSettled() bool {
 	for _, info := range r.copies {
 		listed := info.State == mcbp.VBucketActive || info.State == mcbp.VBucketReplica

@@ -22,8 +22,8 @@ type process struct {
 	lastID  int
 	callers map[int]actors.From
 	// fence keeps the commands of an outdated manager from reaching the node. It is cancelled when
-	// the manager goes away, or when a command begins a higher epoch. A request that hasn't been
-	// sent to the node by then is never sent.
+	// the manager goes away, or when a higher epoch begins. See [worker.run] for the effect on a
+	// running command.
 	fence    context.Context
 	endFence context.CancelCauseFunc
 }

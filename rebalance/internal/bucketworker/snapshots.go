@@ -71,8 +71,8 @@ type snapshotTracker struct {
 	ended  uint64
 	resets map[uint16]*copyResets
 	last   *snapshotReading
-	// The field built holds an extra reading for each copy that a move has built, taken just after
-	// the build. It covers the time until the next regular query.
+	// The field built holds an extra reading for each ephemeral copy that a move has built, taken
+	// just after the build. It may be newer than the last regular query.
 	built map[uint16]*snapshotReading
 }
 

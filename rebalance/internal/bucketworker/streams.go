@@ -69,7 +69,7 @@ func (w *worker) openStreams(ctx context.Context, r workercmd.OpenStreams) error
 
 // resume opens streams, but doesn't let them roll a copy back.
 //
-// After r.ConnectTimeout, streams whose producer can't be reached are reported as failed, although
+// After r.ConnectTimeout, streams that still have no connection are reported as failed, although
 // the attempts to open them continue.
 //
 // The timeout doesn't apply to the other streams. If resume returned while they were still opening,

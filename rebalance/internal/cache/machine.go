@@ -11,8 +11,8 @@ import (
 )
 
 // tombstonePercents has the thresholds at which the purge age is shortened to free the memory of
-// tombstones. Once they use tombstonePercents[i] percent of the bucket's memory quota, the purge
-// age becomes [settings.CacheAges][i].
+// tombstones. The age [settings.CacheAges][i] applies if the node is under memory pressure, and
+// tombstones use at least tombstonePercents[i] percent of the bucket's memory quota.
 var tombstonePercents = [len(settings.CacheAges)]uint64{0, 6, 8, 10, 12, 16}
 
 // pinnedPerTombstone weighs memory that durable writes hold on to. A durable write pins its
@@ -39,16 +39,16 @@ const (
 	// away while the age was up, the cache would be stuck with an age that is too long for its
 	// load.
 	lengthenAfter = 10 * time.Minute
-	// crowdedAfter is how long a node's replicas may exceed its quota before we force their actives
-	// to evict documents. Ephemeral replicas only shrink when such evictions reach them as
+	// crowdedAfter is how long a node may be short of memory for its replicas before we force their
+	// actives to evict documents. Ephemeral replicas only shrink when such evictions reach them as
 	// deletions. The delay lets earlier deletions arrive, and is skipped if the node is full.
 	crowdedAfter = 3 * time.Second
 	// reactionTime is how long to wait for the effect of a change. It allows for the engine, which
 	// checks its watermarks every 5 s, plus one health check.
 	reactionTime = 8 * time.Second
 	// raiseAfter is the delay between the steps that return a node's lowered watermarks to their
-	// defaults. The delay only runs while the nodes that hold this node's replicas have enough
-	// memory.
+	// defaults. The delay starts again whenever a node that holds this node's replicas is short of
+	// memory for them.
 	raiseAfter = 30 * time.Second
 )
 
@@ -83,8 +83,8 @@ type change struct {
 	low, high int
 	quota     uint64
 	// restoresQuota means that a temporary increase of the engine's quota should end, and the
-	// engine should get the bucket's stored quota back. It is set in every decision until
-	// [machine.handleRestored] reports that this has been done.
+	// engine should get the bucket's stored quota back. The machine keeps asking for this until
+	// [machine.handleRestored] reports that it has been done.
 	restoresQuota bool
 }
 
@@ -165,8 +165,8 @@ func (f facts) isCrowded(memory health.Memory) bool {
 	return memory.Ephemeral.Unevictable > f.quota/100*defaultHigh && !memory.IsFullOfTombstones() && !memory.IsFullOfPrepares()
 }
 
-// requestEviction is called when a node's replicas exceed its quota. It reports whether their
-// actives should evict documents now. In an ephemeral bucket, evictions are replicated as
+// requestEviction is called when a node is short of memory for its replicas. It reports whether
+// their actives should evict documents now. In an ephemeral bucket, evictions are replicated as
 // deletions, so they shrink the replicas.
 //
 // It returns false until the previous deletions have arrived. Otherwise a broken replication would

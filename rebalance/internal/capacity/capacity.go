@@ -140,7 +140,7 @@ func (b *Bucket) size(vb uint16) (s Size, known bool) {
 }
 
 // memory checks whether a node has enough memory for its future copies of the bucket. The second
-// result reports whether the node will need more memory than it uses now.
+// result reports whether the node may need more memory than it uses now.
 func (b *Bucket) memory(node string, has Node, g growth) (r cluster.NodeRoom, grows bool) {
 	r = cluster.NodeRoom{Node: node, Resource: cluster.MemoryResource, Bucket: b.Name, Verdict: cluster.RoomEnough}
 	m := has.Usage.Memory

@@ -9,11 +9,11 @@ import (
 )
 
 // CommandedAutoFailover holds the settings for automatic failover that an operator has made with a
-// command. They override the configuration file until someone edits the file's settings. To detect
-// such an edit, the field Instead records what the file said at the time of the command.
+// command. They override the configured settings until someone changes those. To detect such a
+// change, the field Instead records the configured settings at the time of the command.
 //
-// Restoring the store from a backup may bring back older settings. That is safe, because the
-// manager doesn't fail over a bucket whose nodes have a newer map than the store.
+// Restoring the store from a backup may bring back older settings, which then apply again. They
+// can't cause a failover in a bucket whose nodes have a newer map than the store.
 type CommandedAutoFailover struct {
 	cluster.AutoFailoverSettings
 

@@ -247,8 +247,8 @@ func (d *ClusterDocument) RecentlyDeleted(now time.Time) []cluster.DeletedDocume
 
 // RecordDeleted records that some documents were deleted, and which file lists their keys.
 //
-// The record also points to any recent [cluster.SavedChanges] that may still contain the documents.
-// To find those, it needs holders: the other nodes that had copies of the documents' vbuckets.
+// The record also points to recently saved whole copies that may still contain the documents. To
+// find those, it needs holders: the other nodes that had copies of the documents' vbuckets.
 func (ms *Members) RecordDeleted(ctx context.Context, holders []string, deleted cluster.DeletedDocuments) error {
 	return ms.Change(ctx, func(doc *ClusterDocument) error {
 		deleted.Copies = slices.DeleteFunc(doc.RecentlySaved(deleted.At), func(s cluster.SavedChanges) bool {

@@ -15,8 +15,8 @@ type Failback struct {
 }
 
 // ExpectFailback records that a node's actives were demoted after a crash, and should be moved back
-// to it: see [Healing.AddFailback]. It also counts the crash, but only once, however many buckets
-// are affected.
+// to it: see [Healing.AddFailback]. It also counts the crash, unless the node was already waiting
+// for a failback.
 func (h *Healing) ExpectFailback(demoted Failback, at time.Time) {
 	waiting := len(h.FailbackNodes())
 	h.AddFailback(demoted)

@@ -22,8 +22,8 @@ type PendingReturn struct {
 	// Planned means that the node was failed over because of a planned shutdown, rather than a
 	// failure.
 	Planned bool `json:"planned,omitempty"`
-	// The Without field lists the buckets to skip when the node is added back: those that it wasn't
-	// serving, those that its failover skipped, and those that it has already rejoined.
+	// The Without field lists the buckets that the node doesn't have to rejoin: those that it
+	// wasn't serving, those that its failover skipped, and those that it has already rejoined.
 	//
 	// Every release that adds nodes back automatically respects this list.
 	Without []string `json:"without,omitempty"`

@@ -34,9 +34,9 @@ import (
 // If the manager dies before it has settled a failed write, the key may have the old or the new
 // value, just as if the manager had died during the write.
 
-// SettlingStore is a store that guarantees that a write which returns an error has no effect. If
-// the underlying store applies such a write anyway, the write is undone. A watch may still report
-// that write, so watchers should read the key instead of trusting the reported value.
+// SettlingStore is a store in which a write that returns an error has no effect, except on the
+// [counters]. If the underlying store applies such a write anyway, the write is undone. A watch may
+// still report that write, so watchers should read the key instead of trusting the reported value.
 type SettlingStore interface {
 	store.Store
 	// Settle makes sure that the writes that have failed with an unknown outcome have no effect,
@@ -112,8 +112,7 @@ type settlingStore struct {
 type attempt struct {
 	before store.Entry
 	// values holds the values of the running and failed writes, so that we can recognise one that
-	// the store has applied. A failed write stays listed for as long as the store might still apply
-	// it.
+	// the store has applied. It is emptied once the failed writes need no more attention.
 	values [][]byte
 	// restored is the revision at which we wrote the key's old value back, in case the store had
 	// applied a write despite returning an error. It is 0 if we haven't done so.
