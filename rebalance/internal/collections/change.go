@@ -238,8 +238,8 @@ func Change(ctx context.Context, b Bucket, edit Edit, guard Guard) (uid uint64, 
 			return err
 		})
 		// If another writer got to the store first, nothing has changed, and we can try again.
-		// ErrOvertaken together with ErrIncomplete is different: our change is stored, and the
-		// other writer only got to the nodes first.
+		// ErrOvertaken together with ErrIncomplete is different: our change was already stored when
+		// the other writer overtook us.
 		isOvertakenInStore := errors.Is(err, ErrOvertaken) && !errors.Is(err, ErrIncomplete)
 		if undone == nil && !isOvertakenInStore {
 			return p.record.UID, err

@@ -69,8 +69,8 @@ func (c *Conflict) CanKeep(i int) bool {
 }
 
 // LostWithout returns the first scope or collection whose documents would be lost if some servers
-// were removed. It only finds one during a [Conflict], because the [Record] doesn't otherwise track
-// which servers have which collections.
+// were removed. It only finds one during a [Conflict], because [Record.unshared] is empty at other
+// times.
 func (r Record) LostWithout(leaving, staying []string) (lost Version, exists bool) {
 	for _, v := range r.unshared {
 		has := func(node string) bool { return slices.Contains(v.Nodes, node) }

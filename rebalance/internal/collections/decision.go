@@ -114,9 +114,9 @@ func decide(f facts, edit Edit) (plan, error) {
 	for _, n := range f.joining {
 		isReplaceable := n.Manifest.UID <= maxForeignUID
 		if isReplaceable && n.isForeign(next) {
-			// The node has scopes or collections left over from earlier use. It will first be sent
-			// the default manifest, to clear them, and then ours: see [facts.writes]. An engine
-			// only accepts a rising uid, so ours must be at least two above the node's.
+			// The node has a manifest left over from earlier use. It will first be sent the default
+			// manifest, to clear it, and then ours: see [facts.writes]. An engine only accepts a
+			// rising uid, so ours must be at least two above the node's.
 			next.UID = max(next.UID, n.Manifest.UID+2)
 		}
 	}

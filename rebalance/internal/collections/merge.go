@@ -35,8 +35,8 @@ type reading struct {
 	Manifest
 
 	server string
-	// baseline is the uid of the last manifest that this server is assumed to have received from
-	// the manager: see [Record.baseline].
+	// baseline is the uid of the stored manifest that this one is assumed to be derived from. That
+	// is usually the last one that the server is known to have received: see [Record.baseline].
 	baseline uint64
 	// isDetailed means that the merge may infer drops and changed settings from this manifest.
 	// Vbuckets don't report all settings, so it is false for a vbucket's manifest, unless that is

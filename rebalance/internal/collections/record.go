@@ -35,9 +35,9 @@ type Record struct {
 	// Invariant: each change has a uid above [Record.agreed], and no higher than the manifest's.
 	changed map[Key]change
 	// direct is the range of uids of the manifests that another program has sent straight to the
-	// engines. A server whose uid is below the end of the range may still have collections that the
-	// program has since dropped, and these must not be restored. The range is cleared once all
-	// servers have caught up.
+	// engines, and whose result we have merged. A server whose uid is inside the range may still
+	// have collections that the program has since dropped, and these must not be restored. The
+	// range is cleared once all servers have caught up.
 	direct uidRange
 
 	// Conflict is the first of the conflicts that an operator has to resolve, or nil. While

@@ -148,7 +148,8 @@ func differenceOf(v verify.Verdict) cluster.ReplicaDifference {
 	return d
 }
 
-// rootCause returns the message of the innermost error that err wraps, or "no answer" for nil.
+// rootCause returns the last of an error's [cluster.Causes], or "no answer" for nil. That leaves
+// out context such as the node's name.
 func rootCause(err error) string {
 	causes := append([]string{"no answer"}, cluster.Causes(err)...)
 	return causes[len(causes)-1]

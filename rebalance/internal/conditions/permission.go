@@ -99,7 +99,8 @@ func (c Caller) excuseClientProblems(s cluster.Status) []cluster.HealthProblem {
 	return slices.DeleteFunc(slices.Clone(s.ClientProblems), func(p cluster.HealthProblem) bool { return isOwn[p.Kind] })
 }
 
-// warnings lists the problems in a status that block a shutdown even if [cluster.Settled] holds.
+// warnings lists the problems in a status that block permission to stop even if [cluster.Settled]
+// holds.
 func warnings(s cluster.Status) (unmet []cluster.Unmet) {
 	for _, n := range s.Nodes {
 		if n.Problem != "" {

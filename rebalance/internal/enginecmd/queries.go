@@ -187,17 +187,16 @@ func (c ReadFeatures) Do(ctx context.Context, at Engine) ([]mcbp.Feature, error)
 // ReadManifest asks for the bucket's collections manifest, and for the uid of the manifest that an
 // active copy uses.
 type ReadManifest struct {
-	// Active names any one vbucket that is active on the node, to stand for all of them. It is nil
-	// if the node has none.
+	// Active names one vbucket that is active on the node. If it is nil, only the engine's own
+	// manifest is read.
 	Active *uint16 `json:"active,omitempty"`
 }
 
 // Manifest is the answer to [ReadManifest].
 type Manifest struct {
 	kv.Manifest
-	// Copies is the manifest uid of the node's vbucket copies, as read from the vbucket in
-	// [ReadManifest.Active]. Unlike the engine's own manifest, a vbucket's manifest survives a
-	// restart.
+	// Copies is the manifest uid of the vbucket in [ReadManifest.Active]. Unlike the engine's own
+	// manifest, a vbucket's manifest survives a restart.
 	Copies uint64 `json:"copies,omitempty"`
 }
 

@@ -104,8 +104,9 @@ type Admit struct {
 	// any other active or pending copy, because clients could write to that copy. If Own is nil,
 	// nothing is checked.
 	Own []uint16 `json:"own"`
-	// Load, if not empty, is the ID that the bucket got when the engine last loaded it. Admit fails
-	// if the ID has changed, because the engine has then restarted, and may have lost writes.
+	// Load, if not empty, is the ID that the bucket had when its traffic was disabled. Admit fails
+	// if the ID has changed, because the engine has then loaded the bucket again, and may have lost
+	// writes.
 	Load string `json:"load,omitempty"`
 	// UUIDs has the expected UUIDs of some active vbuckets. Admit fails if one differs, because the
 	// engine has then crashed, and may have lost writes. This check is a fallback for agents and
@@ -139,7 +140,8 @@ func (c Admit) Do(ctx context.Context, at Engine) (none None, err error) {
 }
 
 // Erase deletes a node's documents of a bucket, in order to carry out a flush or a deletion of that
-// bucket. The node's engine must have the bucket loaded. Traffic is disabled afterwards.
+// bucket. The node's engine must have the bucket loaded. A flush leaves the bucket's traffic
+// disabled.
 type Erase struct {
 	Bucket string `json:"bucket"`
 	// If Delete is true, the engine also unloads the bucket once its vbuckets are erased.

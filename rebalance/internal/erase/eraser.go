@@ -34,8 +34,8 @@ type Options struct {
 	// Emptied is called after a flush has emptied a node whose traffic was disabled, as it is after
 	// a restart. It must record this, so that the missing documents aren't later blamed on a crash.
 	Emptied func(ctx context.Context, doc store.BucketDoc, node string) error
-	// Losing is called before a delayed flush empties a node that may have accepted new writes in
-	// the meantime. It must store the given report that those writes may be lost.
+	// Losing is called before a flush empties copies that may have received new writes since the
+	// flush was reported as done. It must store the given report that those writes may be lost.
 	Losing func(ctx context.Context, doc store.BucketDoc, loss cluster.PossibleLoss) error
 	// Changed is called to have a bucket's map published to the nodes again.
 	Changed func(bucket string)

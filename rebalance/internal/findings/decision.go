@@ -48,9 +48,8 @@ type Finding struct {
 	// values. Later comparisons must include the values too, or they could wrongly conclude that
 	// the difference is gone.
 	Values bool `json:"values,omitempty"`
-	// Obsolete lists the nodes that have left the chain with a copy that is unreadable or may have
-	// wrong documents. Such a copy must not be reused, so its node stays listed until the copy is
-	// deleted.
+	// Obsolete lists the nodes whose copies were unreadable or suspect when Copies was cleared.
+	// Such a copy must not be reused, so its node stays listed until the copy is deleted.
 	//
 	// Invariant: none of these nodes is in the chain.
 	Obsolete []string `json:"obsolete,omitempty"`
@@ -141,8 +140,8 @@ func (f Finding) Names(node string) bool {
 // Protects reports whether a node's copy must be kept, because it may have documents that are wrong
 // or unreadable on the chain's active. It is false if [Finding.IsGood] trusts the active.
 //
-// It is also false if the chain has no active. Such a vbucket is lost, and the caller is
-// responsible for preserving its old copies.
+// It is also false if the chain has no active. Such a vbucket is lost, and other checks protect its
+// old copies.
 func (f Finding) Protects(node string, chain vbmap.Chain) bool {
 	_, isKnown := f.Copies[node]
 	switch {

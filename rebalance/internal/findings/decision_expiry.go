@@ -7,9 +7,10 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// This file reports the loss of documents that have a wrong, earlier expiry time on the active than
-// in another copy. When the active expires them, it deletes them from its replicas too, so a later
-// comparison finds nothing wrong. The loss is therefore reported when the first such expiry is due.
+// This file tracks documents that have an earlier expiry time on the active than in another copy.
+// When the active expires them, it deletes them from its replicas too, so a later comparison finds
+// nothing wrong. A possible loss is therefore reported when the first such expiry is due, if the
+// active is still suspect.
 
 // earliest returns the earliest of the Unix times that aren't 0, or else 0.
 func earliest(times ...int64) (first int64) {

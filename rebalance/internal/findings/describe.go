@@ -106,7 +106,7 @@ func Promoted(vbs []uint16) string {
 }
 
 // Cost returns a warning for an operator who wants to keep one node's copy and discard the others.
-// The warning says why documents may be lost. It is "" if no loss is expected.
+// The warning says why documents may be lost. It is "" if f gives no reason to expect that.
 func (f Finding) Cost(chain vbmap.Chain, node string) string {
 	var costs []string
 	if f.IsUnreadable(node) {

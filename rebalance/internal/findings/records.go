@@ -78,8 +78,8 @@ func (r *Records) entry(bucket string) *entry {
 	return found.(*entry)
 }
 
-// Of returns a bucket's findings, brought up to date with the bucket's current chains. The findings
-// are cached, so only the first successful call for a bucket reads the store.
+// Of returns a bucket's findings, adjusted to the chains in doc. The findings are cached, so only
+// the first successful call for a bucket reads the store.
 func (r *Records) Of(ctx context.Context, doc store.BucketDoc) (Bucket, error) {
 	if r == nil {
 		return nil, nil

@@ -83,7 +83,7 @@ type Call struct {
 // share one handover.
 //
 // A call for [Permission] fails if a call of another [Kind] is under way. If its process dies, the
-// agent withdraws the request.
+// agent treats the request as ended.
 func (c Call) Ask(ctx context.Context, box Mailbox) error {
 	if _, hasDeadline := ctx.Deadline(); !hasDeadline {
 		var cancel context.CancelFunc
