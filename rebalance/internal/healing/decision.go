@@ -56,7 +56,8 @@ type decision struct {
 	waits map[string]error
 	// rebuildBlocked is why the rebuild can't start in any bucket, or nil.
 	rebuildBlocked error
-	// returns has an entry for each failed-over node that is to be added back automatically.
+	// returns has an entry for each node that is to get its vbuckets back automatically after a
+	// failover. The node may have been added back already.
 	returns []plannedReturn
 
 	// releases are the answers to send now to nodes that have asked to stop their engines. Each

@@ -136,8 +136,7 @@ func (d *decision) advanceStop(n node, progress *stopProgress) {
 }
 
 // awaitStep keeps other work from starting while a running [step] prepares a node to stop its
-// engine. If mustAbort is set, because the preparation has become pointless or too slow, awaitStep
-// also has the step interrupted.
+// engine. If mustAbort is set, awaitStep also has the step interrupted.
 func (d *decision) awaitStep(mustAbort bool) {
 	d.awaitsStop = true
 	if mustAbort {
@@ -262,8 +261,8 @@ func (d *decision) stopsRun() bool {
 	return (d.stopsHealing && d.Run.Automatic()) || (d.stopsRebalance && d.Run != "")
 }
 
-// takesPart reports whether a stopping node may have vbuckets to hand over. A failed-over node has
-// none, unless a running [returnStep] is moving vbuckets back to it.
+// takesPart reports whether a stopping node may have vbuckets to hand over. A failed-over node
+// doesn't count, unless a running [returnStep] is moving vbuckets back to it.
 func (d *decision) takesPart(name string) bool {
 	isActiveInABucket := !slices.Contains(d.FailedOver, name) && d.bucketsOf(name) != nil
 	return isActiveInABucket || d.memory.isRunning(returnStep, name)
@@ -283,8 +282,9 @@ func (d *decision) isHealing() bool {
 func (d *decision) release(n node, why error) {
 	endedBeforeItWasSeen := n.Machine.Stop.Deadline.Before(d.memory.stops[n.Name].seenAt)
 	r := release{node: n, problem: d.whyStillInBuckets(n.Name, why), isRepeated: n.InRestartWindow && endedBeforeItWasSeen}
-	// Record the node as stopping if it is expected to stop, or has already given up vbuckets. The
-	// record makes other stops wait, and delays an automatic failover so that the node can restart.
+	// Record the node as stopping if no bucket depends on it, if systemd is stopping it, or if it
+	// has already given up vbuckets. The record makes other stops wait, and delays an automatic
+	// failover so that the node can restart.
 	keepsTurn := r.problem == nil || n.Machine.Stop.BySystemd || d.hasMoved(n.Name)
 	if keepsTurn {
 		r.turn = turnKept

@@ -148,9 +148,9 @@ func (f *facts) damageIn(p catalog.PendingReturn, doc store.BucketDoc) error {
 // damageAfterHandover returns an error if a node that was failed over for a planned stop can't get
 // its vbuckets back without an operator's help.
 //
-// Unlike [facts.damageIn], it lets the node rejoin a bucket that has lost data, because the janitor
-// can restore lost vbuckets from the node's copies, and keeps any writes that only the node has. An
-// operator is only needed if data is still missing afterwards.
+// Unlike [facts.damageIn], it lets the node rejoin a bucket that has lost data. The janitor can
+// restore lost vbuckets from the node's copies, and keeps those copies that hold lost writes. An
+// operator is only needed for a conflict, or if data is still missing afterwards.
 func (f *facts) damageAfterHandover(name string, doc store.BucketDoc) error {
 	if !catalog.Needs(doc, name) {
 		return f.conflictIn(doc)

@@ -28,7 +28,8 @@ type memory struct {
 	// Invariant: at most one step of each kind is running.
 	running map[kind]*step
 	// failures holds the retry backoff of each [step] that has failed. An entry lasts until the
-	// whole step succeeds, or until [memory.observe] finds that it no longer matters.
+	// whole step succeeds, or until [memory.observe] finds that it no longer matters. The steps
+	// that prepare a node's stop have no backoff.
 	failures map[subject]failure
 	// stops has the progress of each stop, by node.
 	//
@@ -36,8 +37,8 @@ type memory struct {
 	// field Marked.
 	stops map[string]*stopProgress
 	// membersChanged is when this manager last noticed a change of the members. It may be one of a
-	// series, as when machines are replaced one by one, so no node gets permission to stop its
-	// engine for [quietTime] afterwards.
+	// series, as when machines are replaced one by one, so it delays permission to stop an engine:
+	// see [quietTime].
 	membersChanged time.Time
 	// situation is a fingerprint of the members and the goal. When it changes, a step towards the
 	// goal that has failed before may now succeed, so the backoffs of those steps are forgotten.
@@ -204,9 +205,9 @@ func (e warmUpError) Unwrap() error { return e.error }
 // operator has intervened.
 var errPreempted = errors.New("the step was preempted")
 
-// resultOf returns the error of a rebalance, or [errPreempted] if the rebalance was interrupted
-// through no fault of its own. Examples are a change of manager, a failover, an operator's command,
-// and the restart of a node that had been failed over.
+// resultOf returns the error of a rebalance, or [errPreempted] if the rebalance only ended to make
+// way for something else. Examples are the next manager, a failover, an operator's rebalance, and
+// the restart of a node that had been failed over.
 func resultOf(r *cluster.Report) error {
 	restarted, ok := errors.AsType[*cluster.NodeRestartedError](r.Err)
 	if r.Outcome == cluster.Interrupted || errors.As(r.Err, new(*cluster.StoppedByFailover)) ||

@@ -21,13 +21,14 @@ import (
 // has the rules.
 
 const (
-	// quietTime is how long engines are refused permission to stop after a change of membership, in
-	// case more machines are about to be replaced. It is needed because release 1.1 doesn't record
-	// in the store that a replacement is in progress.
+	// quietTime is how long permission to stop an engine is delayed after a change of membership,
+	// in case more machines are about to be replaced. A request with a close deadline waits less.
+	// The delay is needed because release 1.1 doesn't record in the store that a replacement is in
+	// progress.
 	quietTime = time.Minute
 	// longestReplacement is the longest that replacing a cluster's machines is assumed to take. If
-	// the membership has changed within this period, a new leader waits for [quietTime] before it
-	// lets an engine stop.
+	// the store shows a change of membership within this period, a new leader begins another
+	// [quietTime].
 	longestReplacement = 10 * time.Minute
 )
 

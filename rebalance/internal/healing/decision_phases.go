@@ -38,7 +38,8 @@ func (p stopPhase) hasBegun() bool { return p != stopWaiting }
 
 func (p stopPhase) isInStep() bool { return p == stopMoving || p == stopPersisting || p == stopLeaving }
 
-// timeNeeded returns how much time to allow for the remaining preparations for stopping an engine.
+// timeNeeded returns how much time to reserve for finishing the preparations for stopping an
+// engine, once this phase is over.
 func (p stopPhase) timeNeeded() time.Duration {
 	if p == stopWaiting || p == stopMoving || p == stopPreempted {
 		return windDownTime
@@ -140,7 +141,7 @@ type stopProgress struct {
 // have to wait meanwhile.
 //
 // The turn begins when the node starts to hand over its vbuckets. After the leader's final answer,
-// it only continues if the node is still expected to stop.
+// it only continues if the node still counts as stopping: see [turnOutcome].
 func (p *stopProgress) hasTurn() bool {
 	if p.phase.isDecided() {
 		return p.release.turn == turnKept
@@ -149,8 +150,8 @@ func (p *stopProgress) hasTurn() bool {
 }
 
 // changedAt returns when the node last asked to stop or finished a preparatory [step]. The leader
-// only approves the stop based on a [survey] of the cluster that began after this time, so as not
-// to overlook a recent failure.
+// only declares the stop safe based on a [survey] of the cluster that began after this time, so as
+// not to overlook a recent failure.
 func (p *stopProgress) changedAt() time.Time { return latest(p.calledAt, p.endedAt) }
 
 func (p *stopProgress) handle(e stopEvent) {

@@ -44,8 +44,8 @@ func (f *facts) fitAt(name string, earlier int) time.Time {
 	return time.Time{}
 }
 
-// plannedReturn is the status of a failed-over node that is to be added back automatically, with
-// the running or next [step] towards that, if any.
+// plannedReturn is the status of a node that is to get its vbuckets back automatically after a
+// failover, with the running or next [step] towards that, if any.
 type plannedReturn struct {
 	cluster.Return
 	step *step

@@ -77,7 +77,8 @@ func (f *facts) handoverRefusal(n node) error {
 }
 
 // blockage returns a temporary reason why a stopping node's vbuckets can't be moved away yet, or
-// nil. If the reason persists until the stop's deadline, the vbuckets stay where they are.
+// nil. If the reason persists until shortly before the stop's deadline, the vbuckets stay where
+// they are.
 func (d *decision) blockage(n node) error {
 	ahead, run := d.stopsAhead(n), cmp.Or(d.Run, d.Retry)
 	isOperatorsRun := run.Resumes()
@@ -190,7 +191,7 @@ func (d *decision) isReturnUnderWay() bool {
 
 // restartUnderWay returns an error if a rolling restart may be working on a node right now, that
 // is, between the node's graceful failover and the end of the rebalance that brings it back. At
-// other times another node can safely stop, because the rolling restart waits for it.
+// other times a stopping node needn't wait, because the rolling restart waits for it.
 //
 // The stored record of a rolling restart remains after an interruption, so it isn't enough for an
 // error. In addition, a rebalance must be running, or a bucket must lack replicas while a node is

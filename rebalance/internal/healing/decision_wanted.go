@@ -95,8 +95,8 @@ type refusedAddresses struct {
 }
 
 // isReplaced reports whether a member's machine has been replaced by one that lacks the member's
-// data. That is the case if the caller of [Service.Reconcile] has given the member a new address,
-// but a different engine answers there.
+// data. That is the case if the member's old engine is gone, and a different engine answers at the
+// new address that the caller of [Service.Reconcile] has given it.
 func (d *decision) isReplaced(m member) bool {
 	isAnotherEngine := d.memory.hasFailed(followStep, func(err error) bool {
 		refused, _ := errors.AsType[refusedAddresses](err)
@@ -189,9 +189,9 @@ func (d *decision) offerRebalance() {
 		// first checks that the member can't hold any writes that the cluster has lost.
 		offer(lists.Exclude(present, inTheWay[0]), nil)
 	case g.missing() != nil, g.has(isPending):
-		// A node is still waiting to join, and may be meant to replace a departing one, so postpone
-		// removals. Only rebalance if replicas are missing, and nodes that have already joined
-		// could take them.
+		// The membership is still changing. A node that isn't ready yet may be meant to replace a
+		// departing one, so don't empty any node now. Only rebalance if replicas are missing, and
+		// nodes that have already joined could take them.
 		needsRebuild := d.refusesRebuild() == "" && slices.ContainsFunc(d.Buckets, planner.LacksReplicas)
 		if needsRebuild && len(present) > len(needed) { // a rebuild can't use the new nodes
 			offer(present, nil)

@@ -179,9 +179,10 @@ func recordFailover(h *catalog.Healing, p plan, seen []cluster.IncidentStep, f *
 	}
 	text := fmt.Sprintf("the manager decided to fail over %s: every vbucket has another copy that is in sync%s", subject, rest)
 	if p.isHandover {
-		// The rest only applies to unplanned failovers. A planned stop doesn't count towards the
-		// limit (max_nodes). It also leaves the automatic add-back in place for a node that was
-		// being removed, because its copies may be needed.
+		// The rest only applies to unplanned failovers. The limit (max_nodes) isn't checked for a
+		// planned stop, so the incident doesn't mention it. A planned stop also leaves the
+		// automatic add-back in place for a node that was being removed, because its copies may be
+		// needed.
 		h.AddStep(i, f.At, text)
 		return
 	}

@@ -98,9 +98,8 @@ func (f *facts) otherCopies(doc store.BucketDoc, nodes []string, part failover.P
 			return refuse(cluster.RefusedNoCopy, "%s", lost.Losses())
 		}
 		silent = lists.Union(silent, lists.Exclude(left, up...))
-		// A node with a bad disk refuses writes, but still serves reads. Failing it over gains
-		// nothing if all the nodes that could take over are out of memory or disk space, and so
-		// refuse writes too.
+		// A node with a bad disk still serves reads. Failing it over gains nothing if all the nodes
+		// that could take over are full, and so can't take writes.
 		if slices.Contains(readable, chain.Active()) && slices.Contains(nodes, chain.Active()) && len(lists.Exclude(left, full...)) == 0 {
 			successors = lists.Union(successors, left)
 		}

@@ -67,8 +67,8 @@ type (
 		plan  plan
 		err   error
 	}
-	// reconcileCall carries a call of [Service.Reconcile]. Any [step] that it starts is cancelled
-	// when ctx ends.
+	// reconcileCall carries a call of [Service.Reconcile]. If it starts a [step] that isn't
+	// automatic, that step is cancelled when ctx ends.
 	reconcileCall struct {
 		ctx  context.Context
 		goal *goal

@@ -207,7 +207,8 @@ func rebalanceBegan(h *catalog.Healing, e cluster.RebalanceBegan, docs []store.B
 // and left at least one bucket untouched, rebalanceEnded reinstates the rebuild of replicas that it
 // had superseded.
 //
-// The boolean means that the rebalance covered all buckets, and that all active members are up.
+// The boolean means that the rebalance was meant to balance all buckets, and that all active
+// members are up.
 func rebalanceEnded(h *catalog.Healing, r *cluster.Report, replaced *catalog.PendingRebuild, isWhole bool) {
 	isRefused := r.Moves == 0 || slices.ContainsFunc(r.Buckets, func(b cluster.BucketReport) bool { return b.Moves == 0 })
 	if r.Outcome != cluster.Failed {

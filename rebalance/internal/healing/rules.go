@@ -40,7 +40,7 @@ type facts struct {
 	// such a request a mark.
 	//
 	// A request that is still queued for permission appears only here. The other lists show that
-	// member as running normally.
+	// member without its request.
 	Marked []node
 	// Survey has the cluster's status and the state of the other managers and of etcd. It is only
 	// set while the leader has to decide whether a node can safely stop, and may be older than the

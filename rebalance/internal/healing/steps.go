@@ -152,9 +152,9 @@ func (s *Service) saveDiverged(ctx context.Context, next *step) error {
 	if err := s.interrupt(ctx, next); err != nil {
 		return err
 	}
-	// Two attempts to add the node back must never overlap, so we must wait for the callback to
-	// finish. The method Exclusively returns early if its context ends, so give it a context that
-	// never ends, and cancel the callback directly.
+	// Two attempts at this step must never overlap, so we must wait for the callback to finish. The
+	// method Exclusively returns early if its context ends, so give it a context that never ends,
+	// and cancel the callback directly.
 	attempt := ctx
 	return s.Orchestrator.Exclusively(context.WithoutCancel(ctx), func(ctx context.Context) error {
 		ctx, cancel := context.WithCancel(ctx)

@@ -35,8 +35,8 @@ type crashLoop struct {
 	first time.Time
 }
 
-// handleExit records that the engine's process has exited. isClean means that this was an orderly
-// shutdown rather than a crash.
+// handleExit records that the engine has stopped, which usually shows as a refused connection.
+// isClean means that it was told to stop, and so hasn't crashed.
 func (l *crashLoop) handleExit(isClean bool, now time.Time) {
 	wasEarly := !l.started.IsZero() && now.Sub(l.started) < stableUptime
 	switch {
@@ -96,9 +96,10 @@ type restartDetector struct {
 	hasReconnected bool
 }
 
-// observe records the result of a check of the buckets, and reports whether it reveals a restart of
-// the engine. While an engine runs, each bucket's state only advances: from missing to loading, and
-// from loading to served. A bucket that is back in an earlier state therefore implies a restart.
+// observe records the result of a check of the buckets, and reports whether it reveals that the
+// engine has restarted without refusing a connection. While an engine runs, each bucket's state
+// only advances: from missing to loading, and from loading to served. A bucket that is back in an
+// earlier state therefore implies a restart.
 func (d *restartDetector) observe(unready map[string]bool) (hasRestarted bool) {
 	before := *d
 	*d = restartDetector{unready: unready, isKnown: true}

@@ -28,7 +28,7 @@ const (
 	// some milliseconds.
 	maxConnecting = 32
 	// bucketInterval is the time between two checks of a node's buckets. maxBucketChecks is how
-	// many nodes may begin such a check at once.
+	// many nodes may begin a routine check at once: see [machine.inspect].
 	bucketInterval  = 2 * time.Second
 	maxBucketChecks = 16
 	// bucketDelay offsets the checks of a node's buckets, so that each runs just after the
@@ -149,8 +149,7 @@ func (m *machine) tick(names []string, now time.Time) (effects []effect) {
 	return append(append(effects, m.ask(now)...), m.inspect(now)...)
 }
 
-// ask returns an [ask] effect for each node that is due for a health check or an attempt to
-// connect.
+// ask returns an [ask] effect for each health check or attempt to connect that should start now.
 func (m *machine) ask(now time.Time) (effects []effect) {
 	var away []*node
 	begin := func(n *node) {
