@@ -38,9 +38,9 @@ type Options struct {
 	Nodes func() []string
 	// Buckets returns the buckets that a node should have.
 	Buckets func(node string) []string
-	// Former returns the buckets that a node had before it was failed over, and may still have. The
-	// monitor keeps reading their statistics, because disk failures only show in a bucket's
-	// statistics. Former may be nil.
+	// Former returns the buckets that a failed-over node may still have. The monitor keeps reading
+	// their statistics, because disk failures only show in a bucket's statistics. Former may be
+	// nil.
 	Former func(node string) []string
 	// Connect connects to a node, whose address may have changed since the last call. If Connect is
 	// nil, no node is checked.

@@ -77,7 +77,8 @@ func (b *backlog) observe(answer workercmd.Copies, now time.Time) {
 
 // follow updates b.marks, which tracks the age of unpersisted changes, from one copy's state in a
 // poll. It drops the marks whose seqnos are now on disk. If the copy still has unpersisted changes,
-// it adds a mark with the high seqno and the current time, at most once per [markInterval].
+// it adds a mark with the high seqno and the current time, unless a mark from the last
+// [markInterval] remains.
 func (b *backlog) follow(vb uint16, c workercmd.Copy, now time.Time) {
 	marks := b.marks[vb]
 	for len(marks) > 0 && marks[0].seqno <= c.Persisted {

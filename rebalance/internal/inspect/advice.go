@@ -248,7 +248,7 @@ func adviceForMissingCopies(
 			ways = append(ways, cluster.Remedy(advice.Silent([]string{node}))) // if it is up, it should be added back instead
 		// Only advise finishing the node's failover if that loses no data. The check for that
 		// assumes that every other node still has all its data, even if it is down. A restarting
-		// node may have lost some, so give no such advice while any node is restarting.
+		// node may have lost some, so give no such advice while a node with copies is restarting.
 		case !restarting && safe(node):
 			ways = append(ways, cluster.Remedy(advice.PartlyFailedOver(node)))
 		}
@@ -298,12 +298,12 @@ type plans struct {
 	awaited, unhealthy []string
 	// imminent means that the manager is about to start a rebalance.
 	imminent bool
-	// halfBack means that a node was added back, but won't rejoin all its buckets until an operator
-	// runs a rebalance.
+	// halfBack means that a node was added back, but may need an operator's help to rejoin its
+	// remaining buckets.
 	halfBack bool
 	// The field leaving lists the nodes that an operator's unfinished rebalance is taking out, and
-	// finish is the advice on how to complete that rebalance. They are only set if completing it
-	// would lose no data and leave enough nodes for the replicas.
+	// finish is the advice on how to complete that rebalance. Both are nil while the cluster may
+	// still need these nodes, for their data or to hold replicas.
 	leaving []string
 	finish  []cluster.Remedy
 }
@@ -346,7 +346,7 @@ func (in *Inspector) plans(ctx context.Context, docs []store.BucketDoc, returns 
 }
 
 // adviceForStoppedFailover returns advice on how to continue an operator's graceful failover that
-// was interrupted, for example to make way for another node's planned stop.
+// was interrupted to make way for another node's planned stop.
 func (in *Inspector) adviceForStoppedFailover(ctx context.Context, returns []cluster.Return) ([]cluster.Remedy, error) {
 	l := in.Members.Latest().Healing.Leaving
 	nodes := lists.Intersect(l.Nodes, settings.NamesOf(in.Members.Active()))

@@ -10,8 +10,8 @@ import (
 )
 
 // raisedTTLShown is how long the status warns, after a maximum TTL was raised, that existing
-// documents still expire by the old limit. The warning is in the status because applications make
-// such changes through SDKs, which can't pass on a warning.
+// documents still expire by the old limit. The warning is in the status because applications raise
+// the limits of collections through SDKs, which can't pass on a warning.
 const raisedTTLShown = 7 * 24 * time.Hour
 
 // ttlWarnings says where documents may expire earlier than the current limits suggest.

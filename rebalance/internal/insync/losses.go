@@ -84,7 +84,7 @@ func (t *Tracker) WithoutNodes(nodes []string, chains vbmap.Map, up func(node st
 		}
 		var loss *cluster.PossibleLoss
 		activeStays := survivors[0] == chain.Active() && t.inSync(Key{vb, chain.Active()})
-		// Don't report a loss while a survivor is down, because it may have the missing changes. A
+		// Don't report missing changes while a survivor is down, because it may have them. A
 		// survivor outside the durability topology is no reason to wait, since no durable write
 		// depends on it.
 		if !activeStays && all(survivors, func(node string) bool { return up(node) || t.gaps[Key{vb, node}].Excluded }) {
@@ -163,9 +163,9 @@ func (t *Tracker) Decided(
 // once a majority has them. But if its topology loses the majority before then, engine 8.0.1 may
 // abort the inherited writes, instead of only the writes that its own clients are waiting for.
 
-// inheritance describes the durable writes that were still uncommitted on a copy when it became
-// active. The new active has to commit them, because the old active may already have acknowledged
-// them to clients.
+// inheritance describes the durable writes that may still have been uncommitted on a copy when it
+// became active. The new active has to commit them, because the old active may already have
+// acknowledged them to clients.
 //
 // Seqno is the highest seqno that such a write can have. Since is the start time to report if the
 // writes are lost, or zero if it is unknown.
@@ -193,8 +193,8 @@ func (t *Tracker) Endangered(vb uint16, chain vbmap.Chain, survivors []string) *
 	return &cluster.PossibleLoss{Since: later(inheritance.Since, cluster.Unwatched)}
 }
 
-// inherit records which durable writes are still uncommitted on a promoted or restarted active, so
-// that [Tracker.Endangered] can protect them from a further failover. The last argument is the
+// inherit records which durable writes may still be uncommitted on a promoted or restarted active,
+// so that [Tracker.Endangered] can protect them from a further failover. The last argument is the
 // latest poll result from the active's node.
 func (t *Tracker) inherit(vb uint16, predecessor string, answer workercmd.Copies) {
 	active := answer.Copies[vb]

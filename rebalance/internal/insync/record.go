@@ -118,8 +118,8 @@ func (t *Tracker) TakeRecord(uuid string) ([]byte, error) {
 // NotStored tells the tracker that the result of [Tracker.TakeRecord] may not have reached the
 // store, so that the next call returns a record again.
 //
-// The caller needn't undo its updates to the tracker. These announce changes to the cluster in
-// advance, and remain safe if the changes never happen.
+// The caller normally needn't undo its updates to the tracker. An update that announces a change to
+// the cluster remains safe if that change never happens.
 func (t *Tracker) NotStored() { t.dirty = true }
 
 func grouped(gaps map[Key]Gap) (groups []group) {

@@ -11,8 +11,8 @@ import (
 // client traffic. It keeps refusing until it loads the bucket again, even once the disk has room.
 // This file tracks such refusals.
 //
-// A refusing engine has received no changes from clients or from other nodes since it loaded the
-// bucket. So it has no new writes to replicate, and unloading the bucket loses nothing.
+// Since it loaded the bucket, a refusing engine has had no streams, and has never been opened to
+// clients. So it has no new writes to replicate, and unloading the bucket loses nothing.
 
 // AdmissionRefused records that the manager told a node's engine to let clients into the bucket,
 // and that the engine refused. It will keep refusing until it loads the bucket again. So the node

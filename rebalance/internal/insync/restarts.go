@@ -23,7 +23,8 @@ type incarnation struct {
 	// bucket.
 	//
 	// Invariant: Admitted is stored before traffic is enabled. So if it is false, the engine has
-	// accepted no writes other than deletes and touches, which it never blocks.
+	// accepted no writes other than deletes and touches, which it serves even while traffic is
+	// disabled.
 	Admitted bool `json:"admitted,omitempty"`
 	// Emptied means that the bucket was flushed while client traffic to the node was disabled. The
 	// flush makes the node's seqnos drop, which would look like a crash. So the next poll skips the
@@ -391,7 +392,7 @@ type disk struct {
 	// missed the last changes of a stopped active.
 	late bool
 	// reopens has an entry for each copy that has just caught up, but only in memory. The entry is
-	// the time when the copy fell behind, since a crash could lose any change after that time.
+	// the copy's former [Gap].Since, because a crash could lose any change after that time.
 	reopens []time.Time
 }
 

@@ -34,9 +34,9 @@ type facts struct {
 	// lose, so polls mark no copy as out of sync, even if it is missing. Once set, tracking stays
 	// set.
 	tracking bool
-	// epoch is the latest bucket epoch that any manager has stored with these facts. Older releases
-	// raise the bucket's epoch without updating this field, which lets [Tracker.CheckEpoch] detect
-	// that they may have changed the bucket.
+	// epoch is the latest bucket epoch that these facts account for. Older releases raise the
+	// bucket's epoch without updating this field, which lets [Tracker.CheckEpoch] detect that they
+	// may have changed the bucket.
 	epoch uint64
 	// noted is the time of the last poll whose results were stored. [Tracker.Observe] renews it
 	// whenever there is anything new to store, and otherwise after [storeInterval].
@@ -98,9 +98,9 @@ type evidence struct {
 	nodes map[string]*node
 	// heard is when the consumer of each link last heard from its producer.
 	heard map[link]time.Time
-	// goals holds, for each out-of-sync replica, the seqno that it must reach to count as caught
-	// up. This is its active's high seqno at the previous poll. It is only set while the active
-	// serves clients.
+	// goals holds the seqno that an out-of-sync replica must reach to count as caught up. This is
+	// normally its active's high seqno at the previous poll. A poll sets no goal if the active
+	// isn't serving clients.
 	goals map[Key]uint64
 	// proofs holds, by vbucket, the unfinished check that the remaining replicas have every durable
 	// write that a removed replica has confirmed. Discarding a [proof] is always safe, because the
@@ -161,8 +161,8 @@ type node struct {
 	// the node is known to have persisted every change from before that poll.
 	persisting persistGoal
 	// confirmed holds, by vbucket, the highest seqno that the node's replica may have confirmed to
-	// its active. A failover needn't hear from this replica if another copy has reached that seqno:
-	// see [Tracker.Dismiss].
+	// its active. With these seqnos, a failover may be able to go ahead although the node's engine
+	// doesn't answer: see [Tracker.Dismiss].
 	//
 	// The node's agent reports these seqnos only once, so they are kept until the engine answers
 	// again.

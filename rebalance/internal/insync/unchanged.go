@@ -56,8 +56,8 @@ func (t *Tracker) judgeRestart(p *poll, key Key, chain vbmap.Chain) verdict {
 		return damaged
 	}
 	// An engine with the same data as at its previous start was either idle, or had its files
-	// restored from a backup. Only the other copies can tell which, so trust the copy if the bucket
-	// has no replicas.
+	// restored from a backup. Only the other copies can tell which, so trust the copy if its chain
+	// has no replica slots.
 	if (p.restarts[key.Node] != unchanged && !p.before[key].Undecided) || len(chain) == 1 {
 		return intact
 	}

@@ -104,7 +104,7 @@ func (t *Tracker) CheckEpoch(doc store.BucketDoc) {
 // changed the bucket.
 func (t *Tracker) BeforeClaim(epoch uint64, chains vbmap.Map) {
 	// Unless the tracker is stored, the next manager attributes the new epoch to an older release.
-	// Save the write if that mistake would make no difference.
+	// Only ask for a write to the store if that mistake would make a difference.
 	t.epoch = max(t.epoch, epoch)
 	for vb, chain := range chains {
 		t.dirty = t.dirty || t.vacatedSlots(uint16(vb), chain) > 0
@@ -278,9 +278,9 @@ func (t *Tracker) Proving(chains vbmap.Map, answers map[string]workercmd.Copies)
 const excludeAfter = 10 * time.Second
 
 // NextTopology returns the topology for an active that serves clients. A replica is left out once
-// it has been unresponsive for [excludeAfter], provided that the other copies are a majority.
-// Otherwise the replica would hold up a failover, because it might have confirmed durable writes
-// that the other replicas lack.
+// it has been unresponsive for [excludeAfter], provided that the other copies are a majority. If
+// the replica stayed in, it could hold up a failover, because it might have confirmed durable
+// writes that the other replicas lack.
 //
 // The second result names the replica that is newly left out, if any. Pass that name to
 // [Tracker.Excluding] once the active has accepted the topology. The third result reports whether

@@ -150,19 +150,19 @@ type Request struct {
 	// Buckets are the buckets to check; nil means all.
 	Buckets []string
 	// Discard lists the nodes whose surplus copies may be deleted, even if they have changes that
-	// the active lacks. The janitor first saves those changes to a file, if it can.
+	// the active lacks. The janitor first saves those changes to a file.
 	//
-	// MustSave applies if no folder is set up for that file. If MustSave is set, the copy is kept
+	// MustSave applies if saving isn't set up for such a node. If MustSave is set, the copy is kept
 	// and the run fails. Otherwise the copy is deleted unsaved.
 	Discard  []string
 	MustSave bool
-	// Unattended means that no user is waiting for the result. The janitor then waits only briefly
-	// for replications to connect, and leaves the slow ones to connect in the background.
+	// Unattended means that no caller is waiting for the result. The janitor then waits only
+	// briefly for replications to connect, and leaves the slow ones to connect in the background.
 	Unattended bool
 }
 
 // These constants say how long the janitor waits for a replication to connect. Waiting blocks all
-// other repairs, so automatic runs use the short timeout. A run that a user has requested waits
+// other repairs, so unattended runs use the short timeout. A run that a user has requested waits
 // longer, because it can take 10 s until a failed connection is retried. A rebalance uses neither
 // timeout, and waits as long as its moves would.
 const (
@@ -174,8 +174,8 @@ const (
 // not started are refused.
 type Interrupt struct{}
 
-// errInterrupted is the error for janitor runs that an [Interrupt] has cancelled, whether they were
-// queued or had started.
+// errInterrupted is the error for queued janitor runs that an [Interrupt] has cancelled. For a run
+// that had already started, it is only logged.
 var errInterrupted = errors.New("the janitor was interrupted")
 
 type queuedRequest struct {

@@ -24,8 +24,8 @@ import (
 type saver struct{ parts *Parts }
 
 // marks returns the store's record diverged/BUCKET, which was added in release 0.5. Each
-// [diverged.Mark] there protects a diverged copy from being mistaken for an ordinary replica while
-// its changes are saved to a file.
+// [diverged.Mark] there says that a diverged copy's changes are being saved to a file, or have
+// been. It keeps the copy from being mistaken for an ordinary replica.
 //
 // If the store is restored from a backup, outdated marks are harmless, because they no longer match
 // their copies. If a mark is lost, the janitor usually just saves the copy again. But if the save

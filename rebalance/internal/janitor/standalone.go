@@ -51,8 +51,8 @@ type standaloneBuckets struct {
 	separate atomic.Pointer[map[string]*cluster.SeparateBucketsError]
 }
 
-// takeAll adds to the cluster each bucket that a member has been serving without a manager, unless
-// the cluster already has a bucket of that name.
+// takeAll tries to add to the cluster each non-empty bucket that a member has been serving without
+// a manager, unless the cluster already has a bucket of that name.
 func (b *standaloneBuckets) takeAll(ctx context.Context) {
 	separate := map[string]*cluster.SeparateBucketsError{}
 	defer func() { b.separate.Store(&separate) }()
