@@ -23,9 +23,9 @@ type past struct {
 	//
 	// Invariant: Raised implies Pending.
 	Raised bool `json:"raised,omitempty"`
-	// Origins lists the maximum TTLs that this collection was created with, oldest first. A new
-	// copy starts with one of them: see [origin]. There can be several, because a flushed or
-	// recreated vbucket creates its collections anew.
+	// Origins lists the maximum TTLs that this collection may have been created with, oldest first:
+	// see [origin]. There can be several, because a flushed or recreated vbucket creates its
+	// collections anew.
 	//
 	// Invariant: no two entries have the same Limit, there are at most [maxOrigins], and the
 	// default collection has none.
@@ -40,8 +40,9 @@ type past struct {
 type origin struct {
 	// Limit is the collection's maximum TTL in seconds, 0 for none, or [inherited].
 	Limit int64 `json:"limit"`
-	// Highest is the highest maximum TTL that the collection may have had between Limit and its
-	// current setting. It is 0 if there was none in between, and it never decreases.
+	// Highest is the highest maximum TTL that the collection may have had after Limit, and before
+	// its current setting. It is 0 if there was no other setting in that time, and it never
+	// decreases.
 	//
 	// If Highest is above Limit, the collection must not return to Limit: see [History.Check].
 	Highest int64 `json:"highest,omitempty"`

@@ -53,8 +53,9 @@ type (
 	// AwaitsDisk reports that the move is only waiting for disks: its copies have received all the
 	// changes that they must persist, but haven't written them yet.
 	AwaitsDisk struct{}
-	// Ready reports that the wait announced by [AwaitsDisk] is over. The move pauses until the
-	// caller calls [Machine.Proceed], because many takeovers at once would slow each other down.
+	// Ready reports that a move that has reported [AwaitsDisk] has finished its last wait for the
+	// disks. The move pauses until the caller calls [Machine.Proceed], because many takeovers at
+	// once would slow each other down.
 	Ready struct{}
 	// SetTimer starts a timer, whose expiry is reported to [Machine.Fired]. It replaces any timer
 	// with the same kind and node.
@@ -138,7 +139,8 @@ func (t Timer) String() string {
 type Failure struct {
 	Step cluster.Step
 	Why  Reason
-	// Node is the node on which the step has failed. It is empty if the store has failed.
+	// Node is the node that the failure concerns. It is empty if no single node is to blame, for
+	// example if the store has failed or the move was stopped.
 	Node string
 	// Detail describes the failure. Depending on its kind, it says what the step was waiting for,
 	// how a copy differs from the active, or what the producer reported about a backfill.

@@ -67,8 +67,8 @@ func (m *Machine) commands() (asks []Effect) {
 	return asks
 }
 
-// requests returns the commands that a step sends when it begins. It omits commands that depend on
-// the replies to earlier ones.
+// requests returns the commands that a step begins with, if they can be known in advance.
+// [Machine.commands] supplies the others.
 func (m *Machine) requests(step cluster.Step) (all []request) {
 	p, vb := m.plan, m.plan.VB
 	each := func(nodes vbmap.Chain, c workercmd.Command) []request {
@@ -189,8 +189,8 @@ type Machine struct {
 	inSet, mustQueue bool
 	// stopping means that the move was asked to stop during its switch.
 	stopping bool
-	// aborted is set once the move has been told to abort. Its list of steps is then replaced with
-	// the steps that undo it, and abortedAt records the step that it had reached.
+	// aborted is set once the move has begun to abort. Its list of steps is then replaced with the
+	// steps that undo it, and abortedAt records the step that it had reached.
 	aborted   bool
 	abortedAt cluster.Step
 }
@@ -366,8 +366,9 @@ func (m *Machine) handleSuccess(r request, value any) (more []Effect, progressed
 }
 
 // handleDigest handles a node's digest of its copy in the step "verify". That step compares the
-// copies in rounds. In each round, it reads the active's digest, and then the digests of all new
-// copies. When the last of them has arrived, handleDigest schedules another round if one is needed.
+// copies in rounds. In each round, it reads the active's digest, and then those of the other copies
+// in the new chain. When the last of them has arrived, handleDigest schedules another round if one
+// is needed.
 func (m *Machine) handleDigest(node string, d workercmd.Digest) (more []Effect, failure *Failure) {
 	if node == m.plan.From {
 		m.comparison.begin(d)

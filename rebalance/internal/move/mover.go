@@ -23,8 +23,8 @@ type Mover struct {
 	plans    map[uint16]Plan
 	inFlight map[uint16]Plan
 	// mostAfterBackfill limits how many moves may be past their backfill at once, not counting
-	// those that wait for a disk. This bounds the damage if the store fails: a vbucket is
-	// unavailable from its takeover until the map has been updated.
+	// those that [Mover.AwaitsDisk] has set aside. This bounds the damage if the store fails: a
+	// vbucket is unavailable from its takeover until the map has been updated.
 	mostAfterBackfill int
 	parked            parking
 
@@ -45,15 +45,16 @@ type Mover struct {
 	backfills map[uint16]bool
 	checking  bool
 	// sizes estimates whether the vbuckets are nearly empty. If they are, the limit on concurrent
-	// backfills rises to mostSmall. The same number limits how many moves [Mover.proceed] lets run
-	// on each node.
+	// backfills rises to mostSmall. Whatever their size, [Mover.nextMoves] also passes mostSmall to
+	// [Mover.proceed] as the limit per node.
 	sizes     sizeSample
 	mostSmall int
 	// onlySwaps is true if all moves merely reorder their chains, and none creates or deletes a
 	// copy.
 	onlySwaps bool
 	// starts sets how many new moves [Mover.nextSwaps] begins at once, and switches sets how many
-	// takeovers. Both fields are nil until [Mover.Hurry] is called.
+	// it resumes after they have reported [Ready]. Both fields are nil until [Mover.Hurry] is
+	// called.
 	starts, switches *urgentBatch
 	// These fields hold the arguments of [Mover.ShareWait], which let moves wait for fewer writes
 	// to be persisted.

@@ -21,9 +21,9 @@ const (
 	// into a [Set]. A Set holds at most one second's worth of data, so at a lower rate it would
 	// have too few moves to save many messages.
 	slowestSetRate = 16 * smallVBucket
-	// sizesValidFor is how long the mover trusts the vbucket sizes that were measured when it
-	// started. After that time it starts no [Set], because a Set needs small vbuckets, and they may
-	// have grown.
+	// sizesValidFor is how long after its start the mover trusts the vbucket sizes in its plans.
+	// After that time it starts no [Set], because a Set needs small vbuckets, and they may have
+	// grown.
 	sizesValidFor = time.Minute
 )
 

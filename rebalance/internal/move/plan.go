@@ -17,8 +17,8 @@ type Plan struct {
 	// Build lists the nodes that must catch up with the old active before the new chain is used.
 	// These are all other members of the new chain, even those that already have a copy.
 	Build vbmap.Chain
-	// Fed lists the nodes that replicate from the old active during the move. The move closes their
-	// streams when it switches to the new chain.
+	// Fed lists the nodes whose streams from the old active the move must close when it switches to
+	// the new chain.
 	Fed vbmap.Chain
 	// Follow lists the replicas of the new chain, which replicate from the new active after the
 	// switch.

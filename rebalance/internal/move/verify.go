@@ -12,19 +12,20 @@ type Verify uint8
 
 const (
 	VerifyNothing Verify = iota
-	// VerifySeqnos checks that each new copy has the active's failover UUID, and has reached its
-	// seqno.
+	// VerifySeqnos checks that each copy in the new chain has the active's failover UUID, and has
+	// reached its seqno.
 	VerifySeqnos
 	// VerifyData compares digests of the documents too, if both nodes offer them.
 	VerifyData
 )
 
-// comparison checks that the new copies match the active, by comparing digests of their documents.
+// comparison checks that the copies in the new chain match the active. With [VerifyData], it
+// compares digests of their documents.
 //
 // Clients keep writing meanwhile, and digests are only comparable if they were taken at the same
-// seqno. So the comparison is tried up to [verifyRounds] times. If the seqnos never coincide, it
-// falls back to a weaker check: each copy must have the active's failover UUID, and must have
-// reached the seqno that the active had in the first round.
+// seqno. So the comparison is tried up to [verifyRounds] times. If the seqnos never coincide, or
+// there are no digests, a weaker check is enough: each copy must have the active's failover UUID,
+// and must have reached the seqno that the active had in the first round.
 type comparison struct {
 	// data is true if digests of the documents are compared too, and not only seqnos and failover
 	// UUIDs.

@@ -47,12 +47,11 @@ type StoredConfig struct {
 	// servers have confirmed it.
 	TTLRaised  time.Time `json:",omitzero"`
 	TTLRaising bool      `json:",omitempty"`
-	// TTLServers are the nodes that are known to have received the last increase of a maximum TTL.
-	// Copies on other nodes may expire documents too early.
+	// TTLServers are the nodes that were the bucket's servers at the last increase of a maximum
+	// TTL, or have joined since. Copies on other nodes may expire documents too early.
 	TTLServers []string `json:",omitempty"`
-	// TTLHistory records the maximum TTLs that the bucket and its collections have had. Nil means
-	// that they are unknown, as after an older release has rewritten the settings without this
-	// field.
+	// TTLHistory records past changes of the collections' maximum TTLs. It is nil until it is first
+	// recorded, and after an older release has rewritten the settings without this field.
 	//
 	// After a restore of the store, [Configs.DoubtTTLHistory] corrects it.
 	TTLHistory maxttl.History `json:",omitzero"`

@@ -44,8 +44,8 @@ type Demoter struct {
 	log     *slog.Logger
 }
 
-// demoteTimeout is how long a failover waits for the failing node to stop serving clients. It can
-// be short, because the failover continues even if that node doesn't answer.
+// demoteTimeout is the timeout for a node that is being failed over, or already has been. It can be
+// short, because a failover continues even if that node doesn't answer.
 const demoteTimeout = 2 * time.Second
 
 // Demote sets a node's active copies to dead, in those vbuckets for which the function in the

@@ -64,7 +64,7 @@ func (c *Creator) KeepSettings(ctx context.Context, nodes []string, asked cluste
 }
 
 // learn completes a bucket's stored configuration. For each setting that has no stored value, it
-// saves the value that the engines are using, once all servers have reported it.
+// saves the value that the engines agree on, once all servers have reported theirs.
 func (c *Creator) learn(ctx context.Context, bucket, node string) error {
 	stored, err := c.Config(ctx, bucket)
 	if err != nil {

@@ -72,9 +72,8 @@ type Engines struct {
 
 	mu   sync.Mutex
 	seen map[string]SeenEngine
-	// This map holds, by node name, the UUID of the cluster that the node's remote agent is allowed
-	// to leave in order to join ours. An entry is kept until we have finished taking over that
-	// cluster's nodes.
+	// The map leaving holds, by node name, the UUID of the cluster that the node's remote agent is
+	// allowed to leave in order to join ours. [Engines.TakeOverAgents] adds the entries.
 	leaving map[string]string
 }
 

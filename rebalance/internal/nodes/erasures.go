@@ -113,10 +113,10 @@ func logResumed(log *slog.Logger, erasure store.Erasure) {
 // was restored from a backup may list an erasure that has since been completed. Repeating that
 // erasure would delete new documents.
 //
-// Whenever a node completes an erasure, all of the bucket's servers get a newer map. So the manager
-// asks the witnesses, the servers that have nothing to erase. It proceeds if each of them has a
-// map, and none is newer than the store's. Otherwise it cancels the erasure, preferring the return
-// of old documents to the loss of new ones.
+// Whenever a node completes an erasure, the bucket's map gets a new revision. So the manager asks
+// the witnesses, the servers that have nothing to erase. It proceeds if each of them has a map, and
+// none is newer than the store's. Otherwise it cancels the erasure, preferring the return of old
+// documents to the loss of new ones.
 
 // errErasureInDoubt is the reason for postponing a flush or deletion on a node while the store may
 // be outdated. The node's copies are left alone until [Staleness.checkErasures] has found out

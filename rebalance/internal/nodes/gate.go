@@ -65,8 +65,8 @@ var (
 	// Erase holds the checks for unloading a bucket, and for deleting the documents of a flushed or
 	// deleted bucket.
 	Erase = Purpose{engine: ifOurs, store: unlessNewer}
-	// demote holds the checks for setting a node's active copies to dead, after other nodes have
-	// become active for those vbuckets.
+	// demote holds the checks for setting a node's active copies to dead, during or after its
+	// failover.
 	demote = Purpose{engine: ifOurs, store: ifConfirmed}
 	// demoteBeside holds the checks for having a node's agent set active copies to dead. Unlike
 	// [demote], it needs no answer from the engine, because the agent keeps trying while the engine
@@ -109,8 +109,8 @@ const (
 	// ifOurs requires that the engine belongs to this cluster. An engine that has not been
 	// identified yet is asked.
 	ifOurs
-	// ifStillOurs requires the engine to confirm each time that it belongs to this cluster, because
-	// it may have restarted.
+	// ifStillOurs is like [ifOurs], but asks the engine for its identity each time, because it may
+	// have restarted.
 	ifStillOurs
 )
 
@@ -121,7 +121,7 @@ const (
 	// unlessNewer allows an action on a bucket unless there is a sign that the store is outdated,
 	// such as a node whose map is newer than the stored one.
 	unlessNewer
-	// ifConfirmed allows an action on a bucket only after a comparison with the nodes' maps has
+	// ifConfirmed allows an action on a bucket only after the nodes' maps or vbucket copies have
 	// shown that the store is up to date.
 	ifConfirmed
 )

@@ -68,8 +68,8 @@ const (
 
 // Judge decides whether a rebalance can continue, given the health of the named node and whether
 // moves have started. Unless the verdict is [Fine], it also returns an error that says that the
-// node is down. A node that merely refuses new connections doesn't end running moves, because they
-// use existing connections.
+// node is down. Running moves continue if the node may still serve its existing connections, as
+// when it only rejects new logins.
 func (n *NeededNodes) Judge(name string, moving bool) (Verdict, error) {
 	node := n.health.Node(name)
 	err := DownError(NodeStatus(node), nil)
