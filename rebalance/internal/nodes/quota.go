@@ -101,8 +101,8 @@ func (c *Creator) readQuota(ctx context.Context, at bucketOn) (current, desired 
 func fitsQuota(m health.Memory, quota uint64, isShrinking bool) bool {
 	const highWatermark = 85
 	switch {
-	// Accept the quota if the engine is already shrinking to it, or if the manager has only raised
-	// it temporarily.
+	// For a cache, accept the lower quota if the engine is already shrinking to it, or if the
+	// current quota is only higher because the manager has raised it temporarily.
 	case m.IsCache() && (isShrinking || m.Quota == settings.ExtendedQuota(quota)):
 		return true
 	case m.IsCache() || m.Ejects == health.EjectsNothing:

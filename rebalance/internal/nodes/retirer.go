@@ -84,9 +84,9 @@ func (r *Retirer) retry(ctx context.Context) {
 	}
 }
 
-// try makes one attempt to stop each of the given former agents, and to set the copies on each of
-// the given former engines to dead. Where it succeeds, it removes the agent or engine from the
-// store, so that it isn't tried again.
+// try makes one attempt to stop each of the given former agents, and to set the active copies on
+// each of the given former engines to dead. Where it succeeds, it removes the agent or engine from
+// the store, so that it isn't tried again.
 func (r *Retirer) try(ctx context.Context, agents []catalog.FormerAgent, engines []catalog.FormerEngine) {
 	if len(agents)+len(engines) == 0 {
 		return

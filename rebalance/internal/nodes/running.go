@@ -58,7 +58,7 @@ func RunningOn(ctx context.Context, send enginecmd.Send, timeout time.Duration, 
 	switch {
 	case kind == cluster.Ephemeral && fullPolicy != "":
 		// The reported kind isn't enough, because a node without a disk may report every bucket as
-		// ephemeral. Only a truly ephemeral bucket also reports an eviction policy.
+		// ephemeral. But such a node reports no policy for a full bucket.
 		running.storage, running.Eviction = storage{kind: kind}, fullPolicy
 	case kind == cluster.Persistent && backend == couchstore:
 		running.storage = storage{kind: kind}

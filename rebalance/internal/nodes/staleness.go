@@ -133,9 +133,9 @@ var ErrNotCompared = errors.New("the bucket's nodes have no map, " +
 // reported which map it has.
 var ErrNobodyAnswered = errors.New("none of the bucket's nodes has answered yet, and they may have a newer map")
 
-// Check compares a bucket's stored map with the maps on the nodes. It returns an error if the store
-// may be outdated, in which case the caller must not change the bucket. Nodes that have already
-// reported their map aren't queried again.
+// Check compares a bucket's stored map with the maps on the nodes. It returns an error if their
+// answers, or their silence, suggest that the store is outdated. The caller must then not change
+// the bucket. Nodes that have already reported nothing newer aren't queried again.
 func (s *Staleness) Check(ctx context.Context, bucket string) error {
 	staleness, before := s.snapshot(bucket)
 	var ask []string
@@ -201,7 +201,7 @@ func (s *Staleness) Confirm(ctx context.Context, bucket string) error {
 // snapshot returns a copy of what is known about a bucket, as the starting point for a new check.
 // The copy doesn't include the previous verdict, because the new check reaches its own.
 //
-// If the previous check found a node with a newer map than the store, snapshot also returns that
+// If the previous check found a node with newer state than the store, snapshot also returns that
 // check's error. It removes that node from the set of those that have answered, so that the node is
 // asked again.
 func (s *Staleness) snapshot(bucket string) (staleness *bucketStaleness, before *cluster.StoreOlderError) {

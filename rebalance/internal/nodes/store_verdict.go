@@ -22,8 +22,8 @@ type storedMap struct {
 	// restored is true if the map comes from a backup, and hasn't yet been confirmed as up to date.
 	// In that case, the version above is the one that the map had in the backup.
 	restored bool
-	// generation identifies this incarnation of the store, and is part of each map that is
-	// published from it. No other manager uses the same generation.
+	// generation is the store's current generation, which is part of each map that is published
+	// from it. A restore starts a new generation.
 	generation uint64
 	// revision is the current revision of the bucket's document.
 	revision uint64
@@ -43,7 +43,8 @@ func (m storedMap) covers(published publish.Published) bool {
 // to the reason.
 //
 // It takes the list of nodes that were queried, and the maps of those that replied. The last
-// parameter is the error from the previous check, if that check found a node with a newer map.
+// parameter is the error from the previous check, if that check found a node with newer state than
+// the store.
 func (s *bucketStaleness) judge(stored storedMap, asked []string, answers map[string]publish.Published, before *cluster.StoreOlderError) {
 	var newest *cluster.StoreOlderError
 	for _, node := range slices.Sorted(maps.Keys(answers)) {
@@ -75,8 +76,9 @@ func (s *bucketStaleness) judge(stored storedMap, asked []string, answers map[st
 	}
 }
 
-// isStillOlder reports whether an earlier [cluster.StoreOlderError] still applies. Once a node has
-// shown a newer map, the store counts as outdated until it is rebuilt from the nodes.
+// isStillOlder reports whether an earlier [cluster.StoreOlderError] still applies, whatever the
+// node reports now. Once a node has shown a newer map, the store counts as outdated until it is
+// rebuilt from the nodes.
 //
 // Comparing the maps' revisions again wouldn't do: the node forgets its map in a restart, and
 // unrelated writes raise the stored revision.

@@ -70,8 +70,9 @@ func (c *Control) createBucket(ctx context.Context, config cluster.BucketConfig)
 	return c.Buckets.PublishAndWait(ctx, config.Name)
 }
 
-// createEverywhere creates a bucket on all active members, and then stores it. On failure, it
-// deletes the bucket from the nodes. It calls beforeStoring just before [Control.storeNewBucket].
+// createEverywhere creates a bucket on all active members, and then stores it. If it fails before
+// the bucket is stored, it deletes the bucket from the nodes that didn't have it before. It calls
+// beforeStoring just before [Control.storeNewBucket].
 func (c *Control) createEverywhere(ctx context.Context, config cluster.BucketConfig, beforeStoring func()) (err error) {
 	if config.VBuckets > settings.MaxVBuckets {
 		return settings.WrongBucketSize(config)
@@ -235,9 +236,9 @@ func (c *Control) EditBucket(ctx context.Context, bucket string, edit cluster.Bu
 	return c.applyEdit(ctx, doc, edit)
 }
 
-// editPublishTimeout is how long an edit of a bucket waits for the nodes to get the updated map.
-// The wait ensures that the edit can be recovered from the nodes if the store is lost right
-// afterwards. A slower node gets the map later.
+// editPublishTimeout is how long an edit of a bucket waits for the nodes to get the updated map. It
+// waits so that the edit can be recovered from the nodes if the store is lost right afterwards. A
+// slower node gets the map later.
 const editPublishTimeout = 2 * time.Second
 
 // applyEdit stores an edit that has been checked, and sends it to the servers.
@@ -636,8 +637,8 @@ func (e *erasure) erase(ctx context.Context) error {
 }
 
 // mayServe returns the nodes that may be serving the bucket to clients, which are those with active
-// copies in its map. It omits nodes whose engines aren't running, because the pending flush or
-// deletion is applied to a restarted engine before it admits clients.
+// copies in its map. It omits nodes whose engines aren't running, because the pending flush is
+// applied to a restarted engine before it admits clients.
 func (e *erasure) mayServe() (names []string) {
 	for _, n := range e.NodeStatuses() {
 		if n.Problem != cluster.NodeRefused && slices.ContainsFunc(e.doc.Map, func(c vbmap.Chain) bool { return c.Active() == n.Node }) {

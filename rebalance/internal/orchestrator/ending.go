@@ -129,8 +129,8 @@ func (o *orchestrator) announceEnd(c *actors.Context, report cluster.Report) {
 		return
 	}
 	// Nodes that were added back have kept their old copies for the moves to reuse. Let the janitor
-	// delete those copies now, unless the rebalance failed because they have diverged. In that case
-	// the operator must decide what happens to them.
+	// delete the unused ones now, unless the rebalance failed because of diverged copies. In that
+	// case the operator must decide what happens to them.
 	if !errors.As(report.Err, new(*cluster.DivergedCopies)) {
 		o.Janitor.EndReservations()
 	}

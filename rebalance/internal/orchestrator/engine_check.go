@@ -90,8 +90,9 @@ func (c *Control) checkAddressChange(ctx context.Context, change *addressChange,
 	facts.taken = found.Taken
 	facts.usedAsMember = found.Listed && !change.gaveID
 	// An engine that the manager has used before is normally rejected at a node's new address, as
-	// it probably belongs to another node. Skip that check for [Control.FollowNodes]: if nodes have
-	// swapped addresses, the manager may have used this node's engine under another name.
+	// it probably belongs to another node. Skip that check for [Control.FollowNodes]: this node's
+	// engine may have restarted at another member's former address, and been used there under that
+	// member's name.
 	if change.isFollowed {
 		facts.usedAsMember = false
 	}

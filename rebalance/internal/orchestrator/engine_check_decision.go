@@ -47,9 +47,9 @@ const (
 	// sameEngine accepts the new address, because the engine there has the same ID as the node's
 	// engine.
 	sameEngine
-	// probeOldAddress means that the verdict depends on whether an engine still runs at the old
-	// address. The caller must check that, record the result in the fields probed and oldRuns, and
-	// call decide again. The check is slow, so it is only requested when it matters.
+	// probeOldAddress means that the verdict depends on whether the node's old engine still runs at
+	// the old address. The caller must check that, record the result in the fields probed and
+	// oldRuns, and call decide again. The check is slow, so it is only requested when it matters.
 	probeOldAddress
 	// compareCopies means that the engine may be the node's own after a restart. To find out, the
 	// caller has to compare the engine's vbucket copies with those that the node should have.

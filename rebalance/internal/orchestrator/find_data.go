@@ -23,8 +23,8 @@ import (
 // member's name and the addresses to try. Names that aren't members are skipped. The first result
 // has the answers, by name. The second has an error for each node that can't be checked yet.
 //
-// Contacting an agent makes it join the cluster, so FindData releases the agents at which it finds
-// no data.
+// Contacting an agent makes it join the cluster, so FindData calls [Control.releaseAgent] wherever
+// it finds no data.
 func (c *Control) FindData(ctx context.Context, wanted []cluster.Node) (hasData map[string]bool, silent map[string]error, err error) {
 	var changes addressChanges
 	for _, to := range wanted {

@@ -60,7 +60,7 @@ func (c *Control) KeepCopy(
 		if d.Kind == cluster.DiffersBehind && d.Active == choice.Node && found[d.VB].IsUnreadable(d.Active) {
 			continue // the replica can't catch up until the unreadable documents are gone
 		}
-		// Refuse if any replica differs or lags, even one that is about to be replaced. The active
+		// Refuse if a replica hasn't caught up, even one that is about to be replaced. The active
 		// may be waiting for that replica to acknowledge durable writes, and could abort them if
 		// the replica were deleted.
 		if d.Replica != "" || d.Kind == cluster.NotCompared {

@@ -75,9 +75,9 @@ type addressChange struct {
 	// despite the change of address. gaveID means that the engine at the new address had no ID yet,
 	// and the manager has assigned one.
 	sameEngine, sameAgent, gaveID bool
-	// These flags are only set by [Control.FollowNodes], which changes the addresses of all nodes
+	// These flags are only set by [Control.FollowNodes], which is given the addresses of all nodes
 	// at once:
-	//   - isFollowed: the change comes from that method.
+	//   - isFollowed: the new address is one that this method was given.
 	//   - isVacated: another node gets this node's old address in the same call.
 	//   - isDisplaced: this node only moves to free its address for another node. Its new address
 	//     is a placeholder that leads nowhere.

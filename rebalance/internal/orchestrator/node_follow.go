@@ -37,8 +37,8 @@ func (c *Control) SilentNodes(ctx context.Context, wanted []cluster.Node) (map[s
 	names := changes.names()
 	_, silent := engineconn.Each(names, func(name string) (struct{}, error) {
 		trial := changes[slices.Index(names, name)].trial()
-		// The new address is tried under a temporary node name. Add a suffix, so that a concurrent
-		// edit of this node can't register another address under the same name.
+		// The new address is tried under a temporary node name. Add a suffix, because a concurrent
+		// edit that tries the same address would use the same name.
 		trial.Name += "?"
 		defer c.Members.Try(trial, name)()
 		if err := c.Engines.Ping(limited, trial.Name); err != nil {
@@ -123,7 +123,8 @@ func displace(from cluster.Node) addressChange {
 }
 
 // possible returns the address changes that can be carried out. It omits those of the nodes in the
-// first argument, which maps node names to the reasons for refusing them.
+// first argument, which maps node names to the reasons for refusing them. It may add further
+// refusals to that map.
 //
 // If a node moves to an address that another member still has, the result also moves that member to
 // a placeholder address.

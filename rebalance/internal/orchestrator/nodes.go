@@ -204,7 +204,7 @@ func (c *Control) withWarning(ctx context.Context, report cluster.FailoverReport
 	return &report
 }
 
-// AsFailover stops any running operation, and then calls the given function. While that function
+// AsFailover stops any running rebalance, and then calls the given function. While that function
 // runs, the orchestrator treats it as a failover of the given nodes, and starts no other operation.
 func (c *Control) AsFailover(ctx context.Context, nodes []string, work func(context.Context) (any, error)) (any, error) {
 	return c.orchestrator().Call(ctx, operationCall{failing: nodes, work: work})
@@ -214,9 +214,9 @@ func (c *Control) failoverCall(request catalog.Failover) operationCall {
 	return operationCall{failing: request.Nodes, work: func(ctx context.Context) (any, error) { return c.Failovers.Run(ctx, request) }}
 }
 
-// refuseWaiting refuses to rebalance a bucket that still has copies on a failed-over node. That
-// happens when the failover skipped the bucket, to wait for the node's return. A rebalance would
-// either fail, or remove the bucket's data from the node.
+// refuseWaiting refuses to rebalance a bucket that is waiting for a failed-over node to return, for
+// example because the failover skipped that bucket. A rebalance would either fail, or remove the
+// bucket's data from the node.
 func (c *Control) refuseWaiting(ctx context.Context, request cluster.Request) error {
 	if len(c.Members.FailedOver()) == 0 {
 		return nil
@@ -293,8 +293,7 @@ func (c *Control) GracefulFailover(ctx context.Context, nodes []string) (*Run, e
 	}
 	nodes = lists.Union(nodes)
 	// Force skips the check that the replicas to be promoted are on nodes with enough memory and
-	// disk space. That check is redundant here, because a graceful failover begins with a
-	// rebalance, which makes the same check.
+	// disk space. A graceful failover begins with a rebalance, which watches for full nodes itself.
 	if err := c.Failovers.Check(ctx, cluster.FailoverRequest{Nodes: nodes, Force: true}); err != nil {
 		return nil, err
 	}

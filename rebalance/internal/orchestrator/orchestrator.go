@@ -59,7 +59,7 @@ const crashDelay = 500 * time.Millisecond
 const Name = "orchestrator"
 
 // These are the messages that the orchestrator handles. It also accepts an [operationCall], a
-// [controlCall] and a [janitor.Request]. The janitor only runs while no operation does.
+// [controlCall] and a [janitor.Request].
 type (
 	startCall struct {
 		run   *Run
@@ -464,8 +464,7 @@ func (o *orchestrator) publishState() {
 	}
 }
 
-// These timeouts should never expire, because the work that they cover has shorter timeouts of its
-// own. They only exist so that no request can wait for ever.
+// These timeouts should never expire. They only exist so that no request can wait for ever.
 const (
 	// controlBackstop is the timeout of a command to the rebalancer. It is long because a command
 	// that aborts a move waits until the move has ended.

@@ -247,7 +247,7 @@ func (m *orchestratorMachine) runOnceMore(reason string, buckets []string) {
 	m.rerun, m.rerunOf = reason, buckets
 }
 
-// handleNodeReturn starts the janitor when a node can be reached again.
+// handleNodeReturn requests a janitor run when a node can be reached again.
 //
 // If the node's engine has restarted, it refuses clients until the janitor has checked it. So a
 // janitor run that is already in progress is cancelled, to start the new one sooner. Callers that

@@ -42,8 +42,8 @@ func (c *Control) rebuild(ctx context.Context, request cluster.Request) (*Run, e
 	return c.run(ctx, order)
 }
 
-// HasAddedBack reports whether any node that was added back after a failover may still have old
-// copies of the bucket.
+// HasAddedBack reports whether an active member that isn't one of the bucket's servers may still
+// have old copies of it, as when a node has been added back after a failover.
 func (c *Control) HasAddedBack(ctx context.Context, doc store.BucketDoc) bool {
 	return c.Planner.HasReturning(ctx, doc, settings.NamesOf(c.Members.Active()))
 }

@@ -94,8 +94,8 @@ type Control struct {
 	// bucket that is about to be stored.
 	storingBucket enginecmd.KeyedLock
 	// unreadyBuckets is the number of new buckets that are being stored, or that the janitor has
-	// yet to set up. A rebalance doesn't start until it is 0, because the rebalance could miss such
-	// a bucket, and would keep the janitor from setting it up.
+	// yet to set up. A call that starts a rebalance has to wait until it is 0, because the
+	// rebalance could miss such a bucket, and would keep the janitor from setting it up.
 	unreadyBuckets atomic.Int32
 	// additions has a lock for each node that is being added.
 	additions enginecmd.KeyedLock

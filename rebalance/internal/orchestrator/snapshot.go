@@ -34,7 +34,8 @@ type Repair struct {
 	Bucket cluster.JanitorBucketReport
 }
 
-// maxReports is how many recent rebalances and reports a [Snapshot] keeps.
+// maxReports is how many reports are kept, both in a [Snapshot] and in the store. A Snapshot also
+// keeps that many rebalances besides the newest one.
 const maxReports = 5
 
 // NewSnapshot returns the snapshot of a manager that has just started.

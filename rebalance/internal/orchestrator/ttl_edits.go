@@ -36,9 +36,9 @@ type ttlEdit struct {
 	stored  nodes.StoredConfig
 	limits  maxttl.Limits
 	history maxttl.History
-	// share sends the bucket's collections manifest to the given nodes. It is normally
-	// [publish.Publisher.ShareManifest], which locks the bucket's collections. A caller that
-	// already holds that lock supplies a function that doesn't lock, to avoid a deadlock.
+	// share sends the bucket's collections manifest to the given nodes. While the edit holds the
+	// lock on the bucket's collections, it is [publish.CollectionsLock.ShareManifest]. Otherwise it
+	// is [publish.Publisher.ShareManifest], which takes that lock itself.
 	share func(ctx context.Context, bucket string, nodes []string) error
 }
 

@@ -75,8 +75,8 @@ func (o *orchestrator) handleDeferred(c *actors.Context) {
 }
 
 // checkBeforeYield returns an error if it is already clear that a node can't be added back, for
-// example because it is down. Adding a node back stops any automatic rebalance, so checking first
-// avoids stopping one in vain.
+// example because it is down. Adding a node back stops an automatic rebuild or failback, so
+// checking first avoids stopping one in vain.
 func (c *Control) checkBeforeYield(ctx context.Context, name string) error {
 	if err := c.call(ctx, idleCall{orYielding: true}); err != nil || c.CurrentRun() == nil {
 		return err

@@ -81,8 +81,8 @@ func (fc *Forecaster) Keep(docs []store.BucketDoc) {
 
 var basisSeed = maphash.MakeSeed()
 
-// basisOf returns a hash of everything that a forecast of the number of moves depends on: the
-// bucket's identity, replica count and map, and the nodes.
+// basisOf returns a hash of the inputs of a forecast: the bucket's identity, replica count and map,
+// and the nodes.
 func basisOf(doc store.BucketDoc, nodes []cluster.Node) uint64 {
 	var hash maphash.Hash
 	hash.SetSeed(basisSeed)

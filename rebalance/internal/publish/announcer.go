@@ -46,9 +46,9 @@ type (
 	listChanged struct{}
 )
 
-// refusedInterval is the delay before the announcer retries a failed or refused update of a
-// bucket's collections and capabilities, after a node has come back. It is short because clients
-// may be unable to use some collections until the update succeeds.
+// refusedInterval is the delay before the announcer repeats an [announceSoon] that the [Guard] has
+// refused, or that has left the node without the current manifest. It is short because clients may
+// be unable to use some collections until the update succeeds.
 const refusedInterval = 250 * time.Millisecond
 
 func (a *announcer) Init(c *actors.Context) error {

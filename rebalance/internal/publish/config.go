@@ -114,14 +114,14 @@ type nodeListJSON struct {
 	Epoch    int64           `json:"revEpoch"`
 	NodesExt []configNodeExt `json:"nodesExt"`
 	// Stored is the highest revision of any bucket's document at the time when this list was built.
-	// A node's list is never replaced by a list with a lower Stored, which protects against a
-	// manager with an outdated store.
+	// Within one generation of the store, a node's list isn't replaced by a list with a lower
+	// Stored. That protects against a manager with an outdated store.
 	//
 	// Comparing Revision wouldn't work, because Revision also grows when the list changes without a
 	// write to the store.
 	Stored int64 `json:"storeRev,omitempty"`
-	// Partial means that no node currently serves all buckets. So if a listed node won't open a
-	// bucket, a client shouldn't conclude that it lacks access to the bucket.
+	// Partial means that the listed nodes may not serve all buckets yet. So if a listed node won't
+	// open a bucket, a client shouldn't conclude that it lacks access to the bucket.
 	Partial bool `json:"partial,omitempty"`
 	// Standalone lists the buckets that the node began to serve by itself, without a manager, when
 	// it started.

@@ -68,7 +68,7 @@ type delivery struct {
 	// older one has reached the node late and replaced it.
 	retryTimer, repeatTimer int
 	// leaving means that the node is no longer a server of the bucket. The delivery ends once the
-	// node has received the configuration in the field latest.
+	// node has received the configuration in the field latest, or when an attempt fails.
 	leaving bool
 }
 
@@ -83,7 +83,7 @@ type waiter struct {
 
 // pendingAnswer is the reply that a caller of [machine.awaitPublished] has yet to get. That caller
 // waits for both a bucket's map and the list of nodes. The field open starts at 2, and drops by one
-// as each of them is published. The reply is sent at 0.
+// as each of them is published or fails. The reply is sent at 0.
 type pendingAnswer struct {
 	id, open int
 	err      error
@@ -167,8 +167,8 @@ func (m *machine) handleMapChange(bucket string) []effect {
 // handleAdmissionChanged updates the list of nodes when a node starts or stops letting clients use
 // a bucket.
 //
-// It does nothing until the [announcer] has checked the store against the nodes and requested a
-// list. An outdated copy of the store could name the wrong nodes.
+// It does nothing until the list has been requested for another reason. Before that, the store may
+// be an outdated copy, which could name the wrong nodes.
 func (m *machine) handleAdmissionChanged() []effect {
 	if pub := m.publication(NodeList); pub.reading || pub.newest.revision > 0 {
 		m.read(NodeList)
