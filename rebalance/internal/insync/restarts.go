@@ -288,10 +288,10 @@ func (p *poll) successorForgot(c member) bool {
 // hasOlderFiles reports whether a restarted node's files have been replaced with an older version,
 // such as a backup. The sign is that the node lacks data that it had already persisted.
 func (t *Tracker) hasOlderFiles(name string, answer workercmd.Copies) bool {
+	answer = asLoaded(answer)
 	summary := traceOf(answer)
 	was := t.traces[name]
 	n := t.node(name)
-	answer = asLoaded(answer)
 	if t.wasNeverAdmitted(name) {
 		// Check whether the node has less data than it had persisted before the restart. Count
 		// copies in every state, because the janitor may have set some actives to dead meanwhile.

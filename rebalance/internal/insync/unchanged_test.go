@@ -89,3 +89,18 @@ func TestNewBranchDistinguishesCleanRestartFromRestoredOldFiles(t *testing.T) {
 		}
 	}
 }
+
+// A new manager has only the stored sums of seqnos to go by. Changes since the engine's start, such
+// as expirations, must not make up for what the files lack.
+func TestChangesBeforeAdmissionDoNotHideOlderFilesFromANewManager(t *testing.T) {
+	stored, err := observeAll(New(), answers{"A": serving(0, "1"), "B": serving(1, "1")}).TakeRecord("u")
+	require.NoError(t, err)
+	next, err := Load(store.BucketDoc{UUID: "u", Map: twoNodes}, stored)
+	require.NoError(t, err)
+
+	restarted := loadedAgain(0, "2", 1, 105)
+	restarted.Loaded = map[uint16]uint64{0: 100}
+	require.False(t, next.hasOlderFiles("A", restarted))
+	restarted.Loaded[0] = 90
+	require.True(t, next.hasOlderFiles("A", restarted))
+}
