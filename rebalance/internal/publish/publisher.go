@@ -61,8 +61,7 @@ type Guard interface {
 	Node(node string) error
 	// Engine returns an error if a node with this identity must not be used.
 	Engine(node string, identity Identity) error
-	// Bucket returns an error if a bucket's map must not be published, for one of the reasons given
-	// for [Guard].
+	// Bucket returns an error if a bucket's collections and map must not be updated.
 	Bucket(ctx context.Context, bucket string) error
 	// Map returns an error if a node must not get the map of a bucket.
 	Map(ctx context.Context, bucket, node string) error
@@ -117,8 +116,9 @@ func (p *Publisher) ReplicaAdded(bucket string) {
 	p.System.Whereis(processName).Cast(replicaAdded{bucket})
 }
 
-// Returned resends a bucket's map to a node that has become reachable again. The node may have
-// restarted in the meantime, and lost the map.
+// Returned resends a bucket's map to a node that has become reachable again, and has the bucket's
+// collections and capabilities checked. The node may have restarted in the meantime, and lost the
+// map or been upgraded.
 func (p *Publisher) Returned(bucket, node string) {
 	back := returned{bucket, node}
 	p.System.Whereis(processName).Cast(back)

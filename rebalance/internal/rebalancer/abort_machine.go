@@ -27,9 +27,9 @@ type abortMachine struct {
 	// blaming means that the rebalance has failed, and is finding out which node is to blame.
 	blaming bool
 	// If a node restarts while a bucket is being prepared for its moves, the preparation is
-	// repeated. The field restarted names such a node, and is cleared when the next preparation
-	// begins. restarts counts how many preparations of this bucket in a row were disturbed that
-	// way.
+	// repeated. The field restarted names a node that has restarted since the last preparation
+	// began. restarts counts how many preparations of this bucket in a row were disturbed by a
+	// restart.
 	restarted string
 	restarts  int
 	// refused is the error that the rebalance ends with if it has skipped buckets. It names the

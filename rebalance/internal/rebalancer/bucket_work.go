@@ -33,9 +33,9 @@ type bucketWork struct {
 	// stage is only meaningful for a [KeepCopy], which makes several passes over one bucket. It is
 	// the number of the current pass, starting at 0.
 	stage int
-	// repairAll is set if a node has restarted during the rebalance. Such a node admits no clients
-	// until the janitor has checked it, so the janitor must check all buckets before this bucket's
-	// moves begin.
+	// repairAll is set if a node has restarted since the previous preparation began. Such a node
+	// admits no clients until the janitor has checked it, so the janitor must check all buckets
+	// before this bucket's moves begin.
 	repairAll bool
 
 	// kept are the nodes that should hold the bucket. They are chosen when the work begins, so
@@ -195,9 +195,8 @@ func (w *bucketWork) joining(ctx context.Context) ([]string, error) {
 	names := settings.NamesOf(w.kept)
 	doc, err := w.Buckets.Get(ctx, w.name)
 	isLost := func(chain vbmap.Chain) bool { return chain.Active() == vbmap.Undefined }
-	// A node that was added back may still have a copy of a lost vbucket. Add every node that may
-	// hold data to the server list, so that the vbucket is recovered instead of being recreated
-	// empty.
+	// A node that was added back may still have a copy of a lost vbucket. Add every active member
+	// to the server list, so that such a copy is found, and the vbucket isn't recreated empty.
 	if w.order.Kind == Rebalance && slices.ContainsFunc(doc.Map, isLost) {
 		names = lists.Union(names, lists.Exclude(settings.NamesOf(w.Members.Active()), doc.Servers...))
 	}

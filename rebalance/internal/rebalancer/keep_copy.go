@@ -112,8 +112,8 @@ func (c Chosen) target(doc store.BucketDoc, stage int, wasInterrupted bool) (vbm
 		if int(vb) >= len(doc.Map) || !c.canBegin(doc, vb, stage) {
 			return nil, fmt.Errorf("keeping the copy of vb %d on %s: %w", vb, c[vb].Active(), cluster.ErrMapChanged)
 		}
-		// The rebalance is resuming, and the copy to keep is still a replica. It may meanwhile have
-		// been rebuilt from the bad active.
+		// The rebalance was interrupted while the copy to keep was still a replica. That copy may
+		// meanwhile have been rebuilt from the bad active.
 		if wasInterrupted && doc.Map[vb].Active() != c[vb].Active() {
 			return nil, fmt.Errorf("the copy of vb %d on %s may have been rebuilt since it was chosen, so verify it again: %w",
 				vb, c[vb].Active(), cluster.ErrMapChanged)
@@ -132,7 +132,7 @@ func (c Chosen) canBegin(doc store.BucketDoc, vb uint16, stage int) bool {
 }
 
 // after returns a vbucket's chain at the end of the given stage of a [KeepCopy]. Odd stages remove
-// one replica from the chain, and even stages restore the full chain.
+// the next replica from the chain, if there is one left to rebuild. Even stages restore the chain.
 func (c Chosen) after(vb uint16, stage int) vbmap.Chain {
 	chain := slices.Clone(c[vb])
 	if replicas := chain.Replicas(); stage%2 == 1 && stage/2 < len(replicas) {
@@ -141,8 +141,9 @@ func (c Chosen) after(vb uint16, stage int) vbmap.Chain {
 	return chain
 }
 
-// fillChosen computes the target map for the final stage of a [KeepCopy], which fills the empty
-// replica slots of the repaired vbuckets. In all other stages it returns the given map unchanged.
+// fillChosen computes the target map for the extra stage at the end of a [KeepCopy], which fills
+// the empty replica slots of the repaired vbuckets. In all other stages it returns the given map
+// unchanged.
 //
 // It avoids nodes that have a leftover copy of the vbucket, because such a copy may contain data
 // that is still needed.
@@ -170,8 +171,8 @@ func (w *bucketWork) fillChosen(ctx context.Context, doc store.BucketDoc, target
 }
 
 // prepareChoice checks the copies that an operator has chosen for a [KeepCopy], before the first
-// pass over the bucket makes them active. It checks them again before the second pass, and records
-// in the store that they are the correct copies.
+// pass over the bucket makes them active, and again before the second pass. Once a chosen copy is
+// active, prepareChoice records in the store that it is the correct one.
 func (w *bucketWork) prepareChoice(ctx context.Context) error {
 	if w.order.Kind != KeepCopy || w.stage > 1 || w.stage == w.order.Chosen.fillStage() {
 		return nil
@@ -212,8 +213,8 @@ func (w *bucketWork) prepareChoice(ctx context.Context) error {
 	})
 }
 
-// CanSave reports whether a node is still available, so that a [KeepCopy] can save the node's
-// vbucket copies to files. If it isn't, the copies are abandoned without being saved.
+// CanSave reports whether a node is still available, so that a [KeepCopy] can save the copies that
+// the node has outside their chains. If it isn't, those copies are abandoned without being saved.
 func (p *Parts) CanSave(node string) bool {
 	_, isMember := p.Members.Get(node)
 	return isMember && !p.Health.Node(node).Gone()

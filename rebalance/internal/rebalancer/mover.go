@@ -25,7 +25,7 @@ import (
 // [Mover.Handle], and then check the field Over to see whether the moves have ended.
 type Mover struct {
 	// recheck returns an error if a move has become unsafe since it was planned. It is called when
-	// the move starts, and again just before the move switches to its new chain.
+	// the move starts. If the move has to wait for disks, it is called again after that wait.
 	recheck func(move.Plan) error
 	// Over means that the moves have ended. Err is the error that ended them, or nil if every move
 	// was completed or aborted. Leftovers are the copies that could not be deleted.
@@ -51,7 +51,7 @@ type Mover struct {
 	vbs   map[*actors.PID][]uint16
 	set   *actors.PID
 	// These fields serve to measure the moves' traffic. For each node, counting holds the vbuckets
-	// whose replicated bytes are being measured, and counted is the time of its last update.
+	// whose replicated bytes are being measured. counted is when that map was last updated.
 	// carriedBefore is the total number of bytes from before this bucket's moves.
 	counting      map[string][]uint16
 	counted       time.Time
@@ -399,7 +399,7 @@ func (m *Mover) applyThrottle(c *actors.Context) {
 // move has ended.
 const countInterval = time.Second
 
-// count tells the nodes which vbuckets are being moved to them, so that they can measure the
+// count tells the nodes which vbuckets they are to get new copies of, so that they can measure the
 // bandwidth that the moves use. It does so at most once per [countInterval].
 func (m *Mover) count(now time.Time) {
 	if now.Sub(m.counted) < countInterval {

@@ -28,9 +28,9 @@ const (
 	// Return moves vbuckets back to the nodes that had them before a failover, after those nodes
 	// were added back automatically.
 	Return Kind = "return"
-	// Failback moves active vbuckets back to a node that was never failed over, but whose replicas
-	// on other nodes were promoted. Such promotions happen, for example, if the node's engine comes
-	// back from a crash with less data than the replicas have.
+	// Failback moves active vbuckets back to a node that lost them to their replicas without being
+	// failed over. That happens, for example, if the node's engine comes back from a crash with
+	// less data than the replicas have.
 	Failback Kind = "failback"
 	// Handover moves the actives of a node that is about to stop to their replicas.
 	Handover Kind = "handover"
@@ -139,9 +139,9 @@ type Order struct {
 	AllowsLoss bool
 	// Targets are the maps to move to, by bucket, if an earlier rebalance has already chosen them.
 	Targets map[string]vbmap.Map
-	// These fields are set if this rebalance continues an interrupted one. First is the ID of the
-	// original rebalance. Fruitless is how many managers in a row have died or been replaced before
-	// they completed a single move. Paused means that the moves had been paused.
+	// These fields are set if this rebalance retries or continues an earlier one. First is the ID
+	// of the original rebalance. Fruitless is how many managers in a row have died or been replaced
+	// before they completed a single move. Paused means that the moves had been paused.
 	First     string
 	Fruitless int
 	Paused    bool

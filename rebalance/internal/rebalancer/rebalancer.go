@@ -26,9 +26,9 @@ type rebalancer struct {
 	// pending are the buckets that have not begun, and current is the one in progress.
 	pending []string
 	current *bucketWork
-	// discarded lists, by bucket, the diverged copies that [bucketWork.rejoinAll] deleted at the
-	// start of the rebalance. Buckets are rebalanced one at a time, so each entry is kept here
-	// until its bucket's report is written. The map is nil until rejoinAll has run.
+	// discarded lists, by bucket, the diverged copies that [bucketWork.rejoinAll] deleted in the
+	// later buckets at the start of the rebalance. Each entry goes into its bucket's report when
+	// that bucket's turn comes. The map is nil until the first preparation has ended.
 	discarded map[string]cluster.Divergence
 	// earlier is only set for a handover. It has the state of each bucket's copies from when the
 	// handover began: see [Parts.readEarlier].
@@ -319,9 +319,9 @@ func (r *rebalancer) handleFullNodePoll(c *actors.Context, m fullPolled) error {
 
 // complete ends a rebalance that has been through all its buckets.
 //
-// An operator's permission to delete diverged copies is good for one full rebalance, so it is
-// revoked here. Automatic rebalances, rebuilds, and rebalances that have skipped a bucket don't use
-// it up.
+// An operator's permission to delete diverged copies is good for one rebalance of each bucket, so
+// it is revoked here for the finished buckets. Automatic rebalances, rebuilds, and rebalances that
+// have skipped a bucket don't use it up.
 func (r *rebalancer) complete(c *actors.Context) error {
 	used := lists.Union(r.report.Nodes.Keep, r.report.Nodes.Eject)
 	if r.abort.refused != nil || r.order.Kind.Automatic() || r.order.Kind.Rebuilds() || !r.Members.MayDiscard(used) {

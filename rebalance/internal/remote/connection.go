@@ -340,8 +340,8 @@ func (p *peer) transferredBytes() uint64 {
 	return p.report.traffic
 }
 
-// heardFrom calls the given function for every node that p's node replicates from. It passes the
-// time at which data last arrived from that node's engine.
+// heardFrom calls the given function for each engine that the agent's replications have heard from,
+// including that of p's own node. It passes the time at which data last arrived from that engine.
 func (p *peer) heardFrom(each func(node string, at time.Time)) {
 	p.mu.Lock()
 	defer p.mu.Unlock()

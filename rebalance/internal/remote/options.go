@@ -59,8 +59,7 @@ type Options struct {
 	Limit  func(workercmd.Command) time.Duration
 	Errors *errdata.Codecs
 	// Public translates an error from a node's agent, or from the connection to it, into an error
-	// of the public API. It is applied to every error that this package passes on, and must return
-	// nil for nil.
+	// of the public API. It must return nil for nil.
 	Public func(node string, err error) error
 
 	// Events receives the replication events of all agents, and SupervisorEvents the events of

@@ -32,9 +32,9 @@ const (
 	// maxAnswer limits the size of an answer. The limit is several times the size of an answer that
 	// lists the states of 65,536 vbuckets.
 	maxAnswer = 64 << 20
-	// maxShortValue is the largest reply that the agent may send over the [exchange], the shared
-	// stream on which heartbeats and events may have to wait behind it. It is enough for the state
-	// of 1,024 vbucket copies.
+	// maxShortValue is the largest list of copies that the agent may send over the [exchange], the
+	// shared stream on which heartbeats and events may have to wait behind it. It is enough for the
+	// state of 1,024 vbucket copies.
 	maxShortValue = 64 << 10
 )
 
@@ -84,8 +84,8 @@ type peer struct {
 // nextID returns a new ID for a request to the agent.
 func (p *peer) nextID() string { return p.series + "/" + strconv.FormatUint(p.lastID.Add(1), 36) }
 
-// session is the manager's side of a lease from an agent. The agent carries out this manager's
-// commands for as long as heartbeats keep renewing the lease.
+// session is the manager's side of a lease from an agent. The agent only accepts this manager's
+// changes while heartbeats keep renewing the lease.
 type session struct {
 	wire.Welcome
 	// cluster is the cluster's UUID at the time the session was opened. If the UUID changes, this
@@ -305,7 +305,7 @@ func (p *peer) await(ctx context.Context, r *request) (*session, error) {
 // ready checks whether a request can be sent now. There are three outcomes:
 //
 //   - It can be sent: ready returns the session, and final is true.
-//   - It never can: ready returns an error, and final is true.
+//   - It can't, and waiting won't help: ready returns an error, and final is true.
 //   - The caller should wait: final is false, and the error, if any, says what is in the way.
 //
 // p.mu must be held.

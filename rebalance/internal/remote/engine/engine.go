@@ -31,7 +31,7 @@ type Handler struct {
 	// doesn't cancel such a request, because the manager will resend it to learn the outcome. Its
 	// context ends when the manager's session ends or another manager takes over.
 	//
-	// Any other request is also cancelled when its connection closes.
+	// Any other request is cancelled when its connection closes.
 	Changes bool
 	// Do executes the request, and returns the answer, which is sent as JSON. An error is encoded
 	// in such a way that the manager gets an error of the same type.

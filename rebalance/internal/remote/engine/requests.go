@@ -55,7 +55,8 @@ type Question struct {
 	// connection to the engine or, in a request for documents, an open [reader].
 	Connection uint64   `json:"connection,omitempty"`
 	Buckets    []string `json:"buckets,omitempty"`
-	// Name is, despite its name, the address of the engine that the agent should contact.
+	// Name is, despite its name, the address of the engine that the agent should contact. The
+	// requests of package released use it for other things, such as a bucket's name.
 	Name string `json:"name,omitempty"`
 	// The remaining fields are for reading documents.
 	VB       uint16 `json:"vb,omitempty"`

@@ -16,8 +16,9 @@ import (
 // and sending such a reply twice. The agent adds a digest to the reply, the manager includes that
 // digest in its next request, and the agent leaves out the value if it still matches.
 
-// minDigested is the size, in bytes, from which the agent adds a digest to any reply. The manager
-// quotes the digest in its next request, and the agent leaves out the value if it is unchanged.
+// minDigested is the size, in bytes, from which the agent adds a digest to its reply to any
+// read-only request. If the manager quotes the digest in its next request, the agent leaves out an
+// unchanged value.
 const minDigested = 4 << 10
 
 func digest(value []byte) string {

@@ -114,8 +114,8 @@ func decode(text []byte, sender wire.Order) (order wire.Order, err error) {
 // changes anything.
 type work struct {
 	changes bool
-	// endsWithSession means that the request is cancelled when the manager's session ends. It is
-	// false for commands to bucket workers, which deal with the loss of the manager on their own.
+	// endsWithSession means that a change is cancelled when the manager's session ends. It is false
+	// for commands to bucket workers, which deal with the loss of the manager on their own.
 	endsWithSession bool
 	// begin starts the work without blocking. The function that it returns waits for the result.
 	begin func() func(ctx context.Context) (any, error)
@@ -303,8 +303,8 @@ func (s *server) order(name string, r *wire.Request, w work, arrived time.Time) 
 }
 
 // end saves the reply to a finished request, in case the manager sends the request again. If the
-// request was cut short because its session ended, end replaces the result with an error that says
-// so.
+// request was cut short because its session ended, the reply is an error that says so, and isn't
+// saved.
 func (s *server) end(one *order, r *wire.Request, value any, err error, dropped bool) {
 	if dropped {
 		s.mu.Lock()

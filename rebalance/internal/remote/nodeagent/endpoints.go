@@ -57,7 +57,7 @@ func (n *nodes) find(node string) (endpoint kv.Endpoint, ok bool) {
 //
 // An operator can replace a node's engine and agent. If the new engine reuses the address, and the
 // old agent keeps running, that agent would disrupt the new engine's replications. So after an
-// agent has lost its manager, it opens no replications to an engine that has restarted or been
+// agent has lost its manager, it opens no replications if its own engine has restarted or been
 // replaced since.
 //
 // An agent that has a manager is safe, because a manager only replaces an agent after that agent's
