@@ -97,8 +97,8 @@ func (p *phases) retainsAll(node string) bool {
 }
 
 // retain adds a vbucket's streams to the list of streams that must not be closed. Normally these
-// are the streams in its [Decision]. If the Decision leaves the vbucket unchanged, they are its
-// current streams, including those that are reconnecting.
+// are the streams in its [Decision]. If the Decision has a [Hold], they are the vbucket's current
+// streams, including those that are reconnecting.
 func (p *phases) retain(d Decision) {
 	if d.Hold == nil {
 		for _, s := range d.Streams {
@@ -356,9 +356,10 @@ func (p *phases) mustSkip(d Decision) bool {
 // admit enables client traffic on the restarted servers. An engine starts with traffic disabled, so
 // that its copies can be checked first.
 //
-// Such a server may have the active copy of a vbucket that the repair has left unchanged or failed
-// to fix. That copy is first set to dead, because it may be outdated, and writes to it would be
-// lost. Its data is kept, and a later decision makes either that copy or another one active.
+// Such a server may have the active copy of a vbucket that couldn't be repaired, because of a
+// [Hold] or a failed command. That copy is first set to dead, because it may be outdated, and
+// writes to it would be lost. Its data is kept, and a later decision makes either that copy or
+// another one active.
 func (p *phases) admit(ctx context.Context) {
 	refusing := map[string][]uint16{} // servers that refuse clients, with the copies to make dead
 	for node, answer := range p.answers {
@@ -400,7 +401,7 @@ func (p *phases) admit(ctx context.Context) {
 // for [phases.admit] to enable client traffic on a node:
 //   - A replica that has to be rebuilt from scratch can only be deleted while its active serves
 //     clients.
-//   - A node that has failed to enable traffic is left out of the topologies until it succeeds.
+//   - A node that had refused to enable traffic may have to be put back into the topologies.
 func (p *phases) awaitedAdmission() bool {
 	hasStale := slices.ContainsFunc(p.decisions, func(d Decision) bool { return len(d.Stale) > 0 })
 	return (len(p.opened) > 0 && hasStale) || len(p.known.Refusing(p.opened)) > 0

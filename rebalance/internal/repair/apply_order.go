@@ -63,8 +63,8 @@ func (p *pendingPromotions) await(ctx context.Context, node string) {
 // applyInOrder sets the states and topologies of a node's copies of one bucket. State changes, such
 // as promotions, go first, because clients can't use a vbucket until it has an active.
 //
-// For the same reason, a failover also holds the topologies back until the node has made its
-// promotions in all other buckets.
+// For the same reason, a failover may also hold the topologies back for up to [promotionTimeout],
+// while the node makes its promotions in other buckets.
 func (p *phases) applyInOrder(ctx context.Context, node string, c workercmd.ApplyStates) error {
 	var states, topologies []workercmd.CopyState
 	for _, s := range c.States {

@@ -223,8 +223,8 @@ func (r *run) round(ctx context.Context, first bool) (again bool) {
 	refused := p.openStreams(ctx)
 	again = again || (p.streamsToExcluded() && len(r.result.Problems) == problems && !r.reinstating)
 	r.reinstating = r.reinstating || (p.streamsToExcluded() && !refused)
-	// A failure on any node rules out another pass, except to retry a stream that needs a rollback.
-	// Such a stream never involves a node that had already failed.
+	// If closing streams or setting states has failed on a node, only make another pass to retry a
+	// stream that needs a rollback. Such a stream never involves that node.
 	return refused || (again && len(p.broken) == 0)
 }
 

@@ -120,7 +120,7 @@ func decideFailover(c FailoverCase) (FailoverDecision, *Hold) {
 // isAffected reports whether the chain names a node that is failed over.
 func (c FailoverCase) isAffected() bool { return slices.ContainsFunc(c.FailedOver, c.Chain.Contains) }
 
-// isServing reports whether the vbucket can keep its active. That is so if the map's active isn't
+// isServing reports whether the vbucket has a healthy active. That is so if the map's active isn't
 // being failed over, really is in the active state, and isn't suspected of missing any changes.
 func (c FailoverCase) isServing() bool {
 	active := c.Chain.Active()

@@ -169,9 +169,9 @@ func contains(whole, part Copy) verdict {
 	return no
 }
 
-// commonSeqno returns the seqno up to which the first copy shares the history of the second. It
-// returns false if the second copy's latest changes are on a failover log branch that the first
-// doesn't know.
+// commonSeqno finds the failover log branch with the second copy's latest changes, and returns the
+// first copy's last seqno on that branch. That may be beyond the end of the second copy. It returns
+// false if the first copy doesn't know the branch.
 func commonSeqno(whole, part Copy) (seqno uint64, shared bool) {
 	part = part.acknowledgedPart()
 	if whole.UUID == part.UUID && whole.UUID != 0 {

@@ -29,7 +29,8 @@ type Case struct {
 	// chain, the decision may delete that copy even if it has data that the active lacks.
 	Discard []string
 	// Replaced lists the nodes that a previous failover has taken out. Such a node may still be in
-	// Servers and have active copies, but those copies never displace the current actives.
+	// Servers, and have active copies of vbuckets that other nodes have taken over. Those copies
+	// lose to the map's actives.
 	Replaced []string
 	// HandedOver lists the nodes that have moved their actives away for a planned stop, and were
 	// then failed over. Such a node may still have its old copy. The node is absent from Servers

@@ -8,8 +8,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/insync"
 )
 
-// This file postpones a promotion if the new active would need a replica on a restarted node for
-// its majority.
+// This file postpones a promotion if the new active may have durable writes to commit, and would
+// need a replica on a restarted node for its majority.
 //
 // The restarted node may turn out to have a full disk, and then its replicas confirm no writes. The
 // new active could never commit the durable writes left over from the previous active, and new ones

@@ -257,9 +257,9 @@ func (r *run) oldCopiesOn(ctx context.Context) []string {
 	return nodes
 }
 
-// recordFallback records a possible loss of data when a vbucket has lost all of its current copies.
-// It can then only be recovered from the given nodes, which left earlier for a planned stop, and so
-// lack the later writes.
+// recordFallback records a possible loss of data if a decision empties a vbucket's chain, because
+// all of its current copies are gone. The vbucket then waits for the given nodes, which left
+// earlier for a planned stop, and so lack the later writes.
 func recordFallback(t *insync.Tracker, now time.Time, d Decision, before vbmap.Chain, nodes []string) {
 	if copies := len(before.Members()); len(nodes) > 0 && len(d.Chain.Members()) == 0 && 0 < copies && copies < len(before) {
 		t.Lose(cluster.PossibleLoss{Since: cluster.Unwatched, Found: now, Reason: "only the copies from before a handover were left"}, d.VB)

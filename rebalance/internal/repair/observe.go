@@ -50,8 +50,7 @@ func (r *Repairer) Watch(ctx context.Context, doc store.BucketDoc) error {
 // update calls f to change the bucket's [insync.Tracker], and stores the changes, like
 // [Repairer.track]. It then refreshes r.known, the run's snapshot of that tracker.
 //
-// If the run only simulates a failover (see [run].forecast), f changes the snapshot alone, and
-// nothing is stored.
+// If [run].forecast is set, f changes the snapshot alone, and nothing is stored.
 func (r *run) update(ctx context.Context, f func(*insync.Tracker)) error {
 	switch {
 	case !r.forecast:
@@ -179,14 +178,14 @@ var confirmDelays = []time.Duration{0, 0, 0, 20 * time.Millisecond, 200 * time.M
 // confirm polls the given nodes after a repair or failover, so that the [insync.Tracker] learns
 // which copies are now in sync. Without that knowledge, the next failover may be refused.
 //
-// If the caller has changed something, confirm polls at least once. It makes only a few polls (see
-// [confirmDelays]), and leaves the rest to the janitor's next run.
+// If changed is true, confirm polls at least once. It makes only a few polls (see [confirmDelays]),
+// and leaves the rest to the janitor's next run.
 func (r *run) confirm(ctx context.Context, nodes []string, timeout time.Duration, changed bool) {
 	var answers map[string]workercmd.Copies
 	err := r.update(ctx, func(*insync.Tracker) {}) // refreshes r.known, which is from before the change
 	for _, delay := range confirmDelays {
-		// The first poll has no delay. Make further polls only while [insync.Tracker.Proving]
-		// reports that replicas are about to catch up.
+		// The first polls have no delay, and go on while the tracker is waiting for anything. The
+		// delayed ones are only made while [insync.Tracker.Proving] expects them to help.
 		if err != nil || (delay == 0 && !changed && !r.known.Unsettled()) || (delay > 0 && !r.known.Proving(r.doc.Map, answers)) {
 			break
 		}

@@ -38,7 +38,8 @@ type poll struct {
 	// for which that has been done.
 	cloned []string
 	// lowerTTLs lists, by node, the vbuckets whose copies have missed an increase of a collection's
-	// maximum TTL. [poll.readTTLs] sets it.
+	// maximum TTL. [poll.readTTLs] sets it, and only checks the copies that are about to resume a
+	// stream.
 	lowerTTLs map[string][]uint16
 }
 
@@ -130,8 +131,8 @@ func (p *poll) caseOf(vb uint16) Case {
 }
 
 // canReplaceActive reports whether an active that may have lost changes in a restart can be
-// replaced without hearing from the servers outside its chain. Those servers normally have to
-// answer, because one of them might have a better copy than the replicas.
+// replaced without hearing from the servers outside its chain. That is so if the replicas are known
+// to be the best copies left.
 func (p *poll) canReplaceActive(c Case) bool {
 	// Return false if the vbucket was moving, because the move may have made a server outside the
 	// chain active.

@@ -35,9 +35,9 @@ func (p *Promotions) Remember(bucket string, vb uint16, branch kv.FailoverEntry)
 	p.branches.Store(bucketVB{bucket, vb}, branch)
 }
 
-// Corrected returns a vbucket's failover log with the real seqno of its last promotion, if known,
-// in place of the lower one that the engine has logged: see [Promotions]. It keeps the log's seqnos
-// in order, and doesn't modify the given slice.
+// Corrected returns a vbucket's failover log with the real seqno of the remembered promotion, if
+// any, in place of the lower one that the engine has logged: see [Promotions]. It keeps the log's
+// seqnos in order, and doesn't modify the given slice.
 func (p *Promotions) Corrected(bucket string, vb uint16, log []kv.FailoverEntry) []kv.FailoverEntry {
 	value, known := p.branches.Load(bucketVB{bucket, vb})
 	branch, _ := value.(kv.FailoverEntry)

@@ -78,9 +78,9 @@ func (r *Repairer) withRecord(ctx context.Context, doc store.BucketDoc, f func(*
 	return f(record)
 }
 
-// track calls f with a bucket's [insync.Tracker], and then writes the tracker to the store if it
-// has changed. If track succeeds, everything that f has seen or recorded is stored, so the caller
-// may change nodes or the map on that basis.
+// track calls f with a bucket's [insync.Tracker], and then writes the tracker's record to the store
+// if it has changed. If track succeeds, the stored record is up to date, so the caller may change
+// nodes or the map based on what f has seen.
 func (r *Repairer) track(ctx context.Context, doc store.BucketDoc, f func(*insync.Tracker)) error {
 	return r.withRecord(ctx, doc, func(record *record) error {
 		f(record.tracker)
@@ -175,7 +175,7 @@ func (r *Repairer) Planned(ctx context.Context, doc store.BucketDoc) error {
 	})
 }
 
-// Lose records that some vbuckets may have lost data. The loss is reported until
+// Lose records that some vbuckets may have lost data. The loss is reported until it expires, or
 // [Repairer.AcknowledgeLosses] is called.
 func (r *Repairer) Lose(ctx context.Context, doc store.BucketDoc, loss cluster.PossibleLoss) error {
 	loss.Found = r.now()
@@ -285,7 +285,7 @@ func (r *Repairer) AcknowledgeLosses(ctx context.Context, doc store.BucketDoc) (
 		losses = record.tracker.AcknowledgeLosses()
 		err := r.store(ctx, doc.Name, record)
 		if err != nil {
-			// The store still lists the losses as unacknowledged, so undo the change in memory too.
+			// The store may still list the losses as unacknowledged, so undo the change in memory.
 			before.NotStored()
 			record.tracker, losses = before, nil
 		}

@@ -106,8 +106,8 @@ type Maps interface {
 	// Check returns an error if the bucket's stored map must not be applied to the nodes, for
 	// example because they have a newer one.
 	//
-	// A repair calls Check at its start, with nil for the copies. It calls it again after each
-	// poll, with the copies that the nodes have reported.
+	// A repair calls Check at its start, with nil for the copies. It calls it again in each round,
+	// with the copies that the nodes have reported.
 	Check(ctx context.Context, doc store.BucketDoc, copies map[string]workercmd.Copies) error
 	UpdateChains(ctx context.Context, bucket string, epoch uint64, changes ...store.ChainChange) error
 	UpdateClaimed(ctx context.Context, bucket string, epoch uint64, edit func(d *store.BucketDoc) error) (store.BucketDoc, error)

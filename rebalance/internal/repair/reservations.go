@@ -47,7 +47,7 @@ func (r *reservations) Reserve(bucket string, joining []string, target vbmap.Map
 }
 
 // MarkStale forces all old copies on the given joining nodes to be rebuilt. It is for nodes that
-// have missed an increase of a maximum TTL, and whose documents may therefore expire too early.
+// may have missed an increase of a maximum TTL, and whose documents may therefore expire too early.
 func (r *reservations) MarkStale(bucket string, joining []string) {
 	r.change(bucket, func(reserved *reservation) { reserved.marked = lists.Union(reserved.marked, joining) })
 }

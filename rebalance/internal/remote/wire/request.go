@@ -334,7 +334,7 @@ type Expect struct {
 // taken them over. The agent first ends all of the bucket's streams into its node.
 //
 // If the engine doesn't respond, the agent keeps trying in the background. It stops when it gets a
-// newer Demote, or when another operation prepares the bucket for a new epoch.
+// newer Demote, when the bucket's worker is started again, or when the manager is gone.
 type Demote struct {
 	VBuckets []uint16 `json:"vbuckets"`
 	// Wait is how long the agent waits for its engine before it answers. 0 means 1.5 s. Older
