@@ -33,9 +33,9 @@ type Options struct {
 	// a seed is a node's internal address, the client uses the internal addresses.
 	//
 	// The client takes care not to mix up buckets that have the same name in different clusters. At
-	// the start, it waits up to 2 s for all seeds to answer, and fails if they don't all have the
-	// same bucket. It then stays with that bucket, even if a seed later joins another cluster. It
-	// only switches to a new bucket of the same name in two cases:
+	// the start, it waits up to 2 s for all seeds to answer, and fails if they report different
+	// buckets. It then stays with the bucket that it has found, even if a seed later joins another
+	// cluster. It only switches to a new bucket of the same name in two cases:
 	//
 	//   - The same cluster has created the new bucket.
 	//   - The new bucket has replaced the old one on most of the old bucket's nodes.
@@ -207,7 +207,7 @@ func (c *Client) Delete(ctx context.Context, key string, cas uint64) error {
 // key. It orders that write with other writes as [Client] describes. This also holds if your
 // function puts a collection's prefix in front of the key.
 //
-// [Client.SetDurably] and [Client.Batch] don't write the key while your function is running. They
+// [Client.SetDurably] and [Client.Batch] wait for your function before they write the key. They
 // wait until it returns, or until it has left its connection idle for a quarter of a second. To
 // call these methods from inside your function, pass them the context that your function received.
 // They then don't wait.

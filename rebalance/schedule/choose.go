@@ -159,8 +159,8 @@ func (s *Schedule) start(index int) Move {
 }
 
 // candidate is an entry in the priority queue from which the next move is picked. It stands for a
-// [group] of similar moves, and holds their score. Scores are compared field by field, in the order
-// of the fields below, and the higher score starts first.
+// [group] of similar moves, and holds their score. The score consists of the fields up to vb, which
+// are compared in order. The higher score starts first.
 type candidate struct {
 	// bottleneck favours moves that involve the busiest nodes. It is the largest number of waiting
 	// moves on any node that takes part in this move's backfill.
@@ -171,8 +171,8 @@ type candidate struct {
 	// spread favours moves that change the active, and among these, moves to nodes that are
 	// currently receiving few actives.
 	spread int
-	// idle favours moves between idle nodes. Each backfill that is already running on this move's
-	// source or destination nodes lowers the score by 1.
+	// idle favours moves between idle nodes. Each of this move's source and destination nodes
+	// lowers the score by the number of backfills that it is already running.
 	idle int
 	// compaction favours moves whose old and new active are nearly due for compaction: see
 	// [Limits].MovesPerCompaction. It is 0 if the active doesn't change.

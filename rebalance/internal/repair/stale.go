@@ -63,8 +63,8 @@ func addSource(sources map[string][]uint16, vb int, chain vbmap.Chain) {
 	}
 }
 
-// readTTLs finds the copies that have missed an increase of a collection's maximum TTL, and lists
-// them in p.lowerTTLs. Such a copy must be rebuilt instead of resuming its stream.
+// readTTLs checks the copies that are about to resume their streams. It lists in p.lowerTTLs those
+// that have missed an increase of a collection's maximum TTL. Such a copy must be rebuilt instead.
 //
 // A node that can't be asked is treated as if it hadn't answered the poll.
 func (p *poll) readTTLs(ctx context.Context, joining []string) {

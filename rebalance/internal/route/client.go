@@ -20,8 +20,8 @@ import (
 )
 
 const (
-	// attemptTimeout is how long a read waits for its reply. A write may wait longer, and only
-	// times out once no reply at all has arrived on its connection for this long.
+	// attemptTimeout is how long a read waits for its reply. For a write, it is how long the
+	// write's connection may go without any reply at all.
 	attemptTimeout = 10 * time.Second
 	// defaultTimeout is the default for [Options].Timeout. It leaves time for a few attempts, even
 	// if each runs into attemptTimeout.

@@ -54,8 +54,8 @@ const (
 )
 
 // group classifies calls by what they may have to wait for. For example, durable writes that need
-// the same replicas are in one group. Only calls of the same group share a connection, so a dead
-// replica doesn't hold up the calls that don't need it.
+// the same replicas are in one group. Writes only share a connection within their group, so a dead
+// replica doesn't hold up the writes that don't need it.
 type group struct {
 	kind Kind
 	// waitsFor has the addresses of the nodes that a write may have to wait for. These are the

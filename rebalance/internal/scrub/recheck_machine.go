@@ -20,7 +20,7 @@ import (
 // the vbucket is compared once more: see findings.Finding.Recheck.
 
 const (
-	// A vbucket whose copies differ is compared again after firstDelay. The delay then doubles each
+	// A vbucket with a finding is compared again after firstDelay. The delay then doubles each
 	// time, up to maxDelay.
 	firstDelay, maxDelay = 15 * time.Second, 6 * time.Hour
 	// If a repeat comparison shows that a vbucket's copies still differ, all repeat comparisons

@@ -156,8 +156,8 @@ func (s Setting) consensus(t tally) string {
 	return ""
 }
 
-// Learn fills in each setting that is unset in b, if the engines agree on its value. Don't call it
-// until all of the bucket's servers have reported their settings.
+// Learn fills in each tracked setting that is unset in b, if the engines agree on its value. Don't
+// store the result unless all of the bucket's servers have reported their settings.
 func Learn(b cluster.BucketConfig, reports Reports) cluster.BucketConfig {
 	for _, s := range tracked(b.Kind) {
 		if s.In(b) == "" {
@@ -238,7 +238,8 @@ const byHand = "those engines by hand, one at a time: a rolling restart would wa
 
 // Differences compares the settings that a bucket's servers report with the stored ones, and
 // returns a health problem for whatever is wrong. To explain a problem, it quotes the node's entry
-// in failures: the error of the last attempt to read or correct that node's settings.
+// in failures: the error of the last attempt to learn (see [Learn]) or correct that node's
+// settings.
 func Differences(b cluster.BucketConfig, servers []string, reports Reports, failures map[string]error) (problems []cluster.HealthProblem) {
 	answered := slices.Sorted(maps.Keys(reports))
 	because := func(nodes []string) string {

@@ -2,9 +2,9 @@ package settings
 
 import "github.com/shearpin/shearpin/rebalance/cluster"
 
-// This file has the table of all bucket settings. The table drives all code that handles them:
-// validating, creating and editing buckets, adopting existing buckets, making backups, and
-// comparing the settings with the engines and the configuration file.
+// This file has the table of all bucket settings. The table drives the code for validating,
+// creating and editing buckets, adopting existing buckets, making backups, and comparing the
+// settings with the engines and the configuration file.
 //
 // To add a setting, add a row to the table, a field to cluster.BucketSettings, a key to the
 // configuration file, and a flag. TestNoTypeDropsABucketSetting, a test of the command, tells you

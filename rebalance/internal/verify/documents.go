@@ -30,8 +30,8 @@ func (d Document) Exists() bool { return d.Seqno != 0 && !d.Deleted }
 // Difference describes a document that differs between the active and the replica of a vbucket.
 type Difference struct {
 	// Active and Replica are the document as each of the two copies has it. A field is zero if its
-	// copy doesn't have the document. It is also zero if its copy only has an older version than
-	// the other copy.
+	// copy doesn't have the document. It may also be zero if its copy only has an older version
+	// than the other copy.
 	Active, Replica Document
 }
 

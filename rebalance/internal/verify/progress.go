@@ -79,8 +79,8 @@ type replica struct {
 	begun      bool
 	goal, high uint64
 	since      time.Time
-	// ahead is set to the replica's seqno when a poll shows the replica ahead of its active, and is
-	// 0 otherwise. One such poll proves nothing, because the active may just have been queried
+	// ahead is 0 until a poll shows the replica ahead of its active, and is then set to the
+	// replica's seqno. One such poll proves nothing, because the active may just have been queried
 	// first. If the active is still below this seqno at the next poll, the replica has diverged.
 	ahead uint64
 }

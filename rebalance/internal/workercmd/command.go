@@ -51,8 +51,8 @@ type Token struct {
 	Owner string `json:"owner"`
 	// Load guards against the engine having reloaded the bucket since the sender last looked at it,
 	// for example after a restart. It is the ID that the sender saw in [Copies].Load. If the bucket
-	// now has a different ID, the worker refuses to set vbucket states or enable client traffic. An
-	// empty Load turns the check off.
+	// now has a different ID, [ApplyStates] sets no states, and [EnableTraffic] fails. An empty
+	// Load turns the check off.
 	Load string `json:"load,omitempty"`
 }
 
@@ -119,9 +119,9 @@ type OpenStreams struct {
 	// Resume is true if the streams must continue from where their copies are. A stream that would
 	// need a rollback fails with a *dcp.RollbackRefused.
 	//
-	// Without Resume, a stream may roll its copy back, but only until the worker reconnects to the
-	// producer. After that, rollbacks are refused, because the producer may have restarted and lost
-	// data.
+	// To allow that rollback, send the command again without Resume. This only works on the
+	// connection on which the rollback was refused. After a reconnect it is refused again, because
+	// the producer may have lost more data.
 	Resume bool `json:"resume,omitempty"`
 	// Patience limits how long the command waits for its streams to come up, if Resume is set.
 	// After that time, the worker goes on opening the remaining streams in the background, and
@@ -213,9 +213,9 @@ type Expel struct {
 	Consumers []string `json:"consumers"`
 }
 
-// Expelled is the reply to [Expel]. Dead lists the vbuckets whose takeover had already set this
-// node's copy to the dead state. For each of them, the consumer is now active, or will be as soon
-// as it receives the takeover's last message.
+// Expelled is the reply to [Expel]. Dead lists the vbuckets whose copies on this node are in the
+// dead state. If a takeover has set that state, its consumer is now active, or will be as soon as
+// it receives the takeover's last message.
 type Expelled struct {
 	Dead []uint16 `json:"dead,omitempty"`
 }

@@ -23,8 +23,8 @@ type Tail struct {
 	UUID uint64 `json:"uuid"`
 	From uint64 `json:"from"`
 	To   uint64 `json:"to"`
-	// Open is true if the seqno [Tail].To may be in the middle of a DCP snapshot. In that case,
-	// don't request a stream that stops exactly there, because the engine might never end it.
+	// Open is true if the seqno [Tail].To may be in the middle of a DCP snapshot. The engine might
+	// never end a stream that is requested up to such a seqno.
 	Open bool `json:"open,omitempty"`
 	// Whole means that the entire copy is to be saved, because an operator has decided to discard
 	// it. Any parts that can't be read are then skipped. Release 1.0 added this field.

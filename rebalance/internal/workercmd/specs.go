@@ -86,14 +86,14 @@ func ScopeOf(c Command) (scope Scope, vb uint16) {
 
 // Limits are timeouts for a node.
 type Limits struct {
-	// State is the timeout for changing a vbucket's state. Query is the timeout for commands that
-	// only read.
+	// State is the timeout for changing a vbucket's state. Query is the timeout for most reads, and
+	// for some changes: see [Specs].
 	State, Query time.Duration
 	// Grace is how long a worker that gets a [Prepare] waits for the running commands of older
 	// epochs. After that, it resets its connections to the node, which makes those commands fail.
 	Grace time.Duration
-	// Replication holds the timeouts for the DCP replications into the node. The replications
-	// enforce these, not the worker.
+	// Replication holds the timeouts that the DCP replications into the node enforce themselves.
+	// The worker also derives some of its own timeouts from them.
 	Replication dcp.Limits
 }
 
