@@ -66,8 +66,8 @@ func StartChildWith(ctx context.Context, sup *actors.PID, arg any) (*actors.PID,
 
 // TerminateChild stops a child, and returns once the child is dead. The child is not restarted, and
 // any pending restart is cancelled. The supervisor keeps the child's spec, unless the child is
-// temporary or was started from a SimpleOneForOne template. It is not an error if the child is
-// already down, or if a SimpleOneForOne child has already died.
+// temporary or was started from a SimpleOneForOne template. It is not an error if the child is down
+// but still has its spec, or if a SimpleOneForOne child has already died.
 //
 // The errors are:
 //

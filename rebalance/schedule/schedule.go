@@ -14,8 +14,8 @@ type Move struct {
 	Old, New []string
 }
 
-// Limits bound the number of concurrent operations. A field that is 0 gets the same default as in
-// ns_server, the cluster manager of Couchbase Server.
+// Limits bound the number of concurrent operations. BackfillsPerNode and MovesPerNode have the same
+// defaults as in ns_server, the cluster manager of Couchbase Server.
 //
 // A [Schedule] on its own keeps strictly to these defaults. But if you pass Limits to the rebalance
 // package, it may exceed a default where that is cheap, as described for each field. It never
@@ -106,7 +106,8 @@ type node struct {
 	// waiting counts the moves that have yet to start and will need this node for their backfill.
 	waiting int
 	// These fields count work in flight: the backfills that involve the node, the moves that have
-	// it as their old or new active, and the moves that bring it a new active.
+	// it as their old or new active, and the moves that bring it a new active. Only the last count
+	// includes the moves of vbuckets that had no active.
 	backfills, moves, towards int
 	// handovers counts the waiting moves that will transfer an active to or from this node.
 	handovers int

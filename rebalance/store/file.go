@@ -50,7 +50,8 @@ func OpenFile(path string) (Store, error) {
 }
 
 // A new store file is first written under a temporary name, and then linked to its real name. So if
-// the process is killed at any point, there is either a complete store or none.
+// the process is killed meanwhile, there is either a complete store or none. On a file system
+// without hard links, the file is created in place instead.
 
 // unfinished marks the temporary file in which a new store is created. For example, the temporary
 // file for "state.db" has a name like "state.db.new-123".

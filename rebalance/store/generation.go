@@ -53,12 +53,12 @@ func generation(ctx context.Context, s Store) (uint64, error) {
 	return max(found.value, firstGeneration), err
 }
 
-// Copied returns the buckets whose records may be outdated, because they come from a backup or
-// another old copy of the store. Before changing such a bucket, check that its nodes have no newer
-// map, and then call [Buckets.Confirm] to take it off the list.
+// Copied returns the buckets whose records may be outdated, for example because they come from a
+// backup. Before changing such a bucket, check that its nodes have no newer map, and then call
+// [Buckets.Confirm] to take it off the list.
 //
 // [Restore] and [Buckets.Renew] put all buckets on the list. The result maps each bucket's name to
-// the version that its map had at that moment.
+// the version that its map had when the bucket joined the list.
 func (b *Buckets) Copied(ctx context.Context) (map[string]Version, error) {
 	copied, _, err := copiedVersions(ctx, b.store)
 	return copied, err

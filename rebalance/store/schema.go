@@ -10,9 +10,9 @@ import (
 // The schema versions of a whole store. Using a feature raises the version, which locks out
 // programs that would mishandle the feature.
 const (
-	// renewedFormat is the schema version after [Restore] or [Buckets.Renew], which raise
-	// [Version].Generation. It locks out older programs, which would publish maps without a
-	// generation. The nodes would consider those maps outdated.
+	// renewedFormat is the lowest schema version after [Restore] or [Buckets.Renew], which raise
+	// [Version].Generation. It locks out older programs, which would ignore the new generation. The
+	// maps that they publish would therefore count as outdated.
 	renewedFormat = 2
 	// erasuresFormat is the schema version from the first [Erasure] onwards. It locks out older
 	// programs, which would never finish a bucket's flush or deletion on the nodes that missed it.

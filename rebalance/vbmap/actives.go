@@ -87,9 +87,9 @@ func (p *plan) activeNodes() [][]int {
 	return activeNodes
 }
 
-// demandActives adds the edges from the nodes to the sink of a [flow] network. Their costs give
-// each node its fair share of the actives, rounded down or up. The nodes must be the network's
-// first vertices.
+// demandActives adds the edges from the nodes to the sink of a [flow] network. Their capacities and
+// costs give each node its fair share of the actives, rounded down or up. The nodes must be the
+// network's first vertices.
 //
 // Each server group gets its fair share too, because a group with too many actives would overload
 // the others with replicas. The last argument is the number of the first group's vertex.

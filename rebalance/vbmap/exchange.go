@@ -38,9 +38,10 @@ func newExchanges(p *plan) exchanges {
 	return e
 }
 
-// isAllowed reports whether two nodes may swap their copies of two vbuckets. A swap must not put
-// more copies of a vbucket into the same server group. If Params.MaxSlaves limits replication, the
-// swap must not add a replication between two nodes either.
+// isAllowed reports whether two nodes may swap their copies of two vbuckets. A swap must not raise
+// the two vbuckets' total penalty for copies that share a server group: see [plan.sameGroup]. If
+// Params.MaxSlaves limits replication, the swap must not add a replication between two nodes
+// either.
 func (e *exchanges) isAllowed(vb, other, from, to, role int) bool {
 	if e.groups == 1 && e.pairs == nil {
 		return true

@@ -101,14 +101,15 @@ func (f *flow) prepare() {
 
 // reducedCost returns the cost of an arc, adjusted by the potentials of its two ends. It measures
 // how much of a detour the arc is: the result is 0 if the arc lies on a cheapest path from the
-// source, and higher otherwise.
+// source to the sink.
 func (f *flow) reducedCost(from int32, a *arc) int64 {
 	return a.cost + f.potential[from] - f.potential[a.to]
 }
 
 // cheapest finds the cheapest paths from source to sink, using Dijkstra's algorithm. It records the
-// result by adding each vertex's distance to f.potential. Afterwards, [flow.reducedCost] is 0 for
-// every arc on those paths. It returns false if the sink can't be reached.
+// result by adding each vertex's distance, capped at that of the sink, to f.potential. Afterwards,
+// [flow.reducedCost] is 0 for every arc on those paths. It returns false if the sink can't be
+// reached.
 func (f *flow) cheapest(source, sink int32) bool {
 	for v := range f.distance {
 		f.distance[v] = unreached

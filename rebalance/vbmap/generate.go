@@ -53,7 +53,8 @@ type Params struct {
 	// scratch. To reuse more such copies, it will even choose a map from Past that needs more
 	// moves.
 	//
-	// For a node without an entry, Generate guesses from Past which data the node has kept.
+	// If a node has no entry and isn't in Current, Generate guesses from Past which data the node
+	// has kept.
 	OldCopies map[string][]uint16
 	// Sizes is the amount of data in each vbucket, in bytes or any proportional unit; nil means
 	// that all are equal. If it is set, each node gets roughly its share of the data, as long as

@@ -20,8 +20,8 @@ const (
 // Normally copyAlone and handoverAlone apply, and a new copy outweighs any number of handovers.
 //
 // The InGroups weights apply if server groups or Params.MaxSlaves restrict where copies may go.
-// They make a copy slightly cheaper than two handovers. Otherwise a plan would often disturb two
-// more vbuckets just to save one copy.
+// They make a copy slightly cheaper than two handovers. Otherwise a plan might disturb two more
+// vbuckets just to save one copy.
 const (
 	copyInGroups, handoverInGroups = 9, 5
 	copyAlone, handoverAlone       = 1 << 20, 1

@@ -99,8 +99,9 @@ func (p *plan) reuse(past Past) bool {
 // successors translates the node names in a past map to those of current nodes, so that the map can
 // be reused. It returns false if the numbers of nodes differ.
 //
-// A node that is still in the cluster, and in the same server group, keeps its name. The other
-// nodes are matched so that as few copies as possible have to be built.
+// A node that is still in the cluster keeps its name, unless its server group doesn't correspond to
+// its former one: see [plan.pairGroups]. The other nodes are matched so that as few copies as
+// possible have to be built.
 func (p *plan) successors(past Past) (map[string]string, bool) {
 	then := past.groups()
 	if len(then) != len(p.nodes) {
@@ -207,9 +208,9 @@ const (
 // mostToAssign bounds the number of nodes that are paired by cost; with more, any pairing will do.
 const mostToAssign = 128
 
-// assign chooses a replacement for each node of a past map that has left the cluster. It picks from
-// the added nodes, so that as little data as possible has to be copied. Element i of the result
-// replaces gone[i].
+// assign chooses a replacement for each node of a past map that has left the cluster or its server
+// group. It picks from the added nodes, so that as little data as possible has to be copied.
+// Element i of the result replaces gone[i].
 func (p *plan) assign(past Map, gone []string, added []int) []int {
 	if len(gone) < 2 || len(gone) > mostToAssign {
 		return added

@@ -7,7 +7,7 @@ import (
 )
 
 // plan is a vbucket map under construction. It refers to nodes by number. The numbers are assigned
-// at random for each plan, so that a node's name doesn't affect what the node gets.
+// at random for each plan, so that no node is favoured because of its name.
 //
 // A plan is normally built in three steps:
 //

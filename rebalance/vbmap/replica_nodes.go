@@ -221,8 +221,8 @@ func (r *relation) closer(activeNode, node int) bool {
 }
 
 // fill completes the lists in r.replicaNodes, so that each node replicates to as many nodes as
-// allowed. When it extends a node's list, it prefers nodes in other server groups. Among those, it
-// prefers the nodes that are on the fewest lists so far.
+// allowed. When it extends a node's list, it first prefers nodes whose server group helps to keep a
+// vbucket's copies apart. Among those, it prefers the nodes that are on the fewest lists so far.
 func (r *relation) fill() {
 	rank := r.rng.Perm(len(r.nodes))
 	for range r.limit {

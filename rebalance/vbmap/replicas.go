@@ -121,7 +121,7 @@ func newReplicaNet(p *plan) *replicaNet {
 // nodes.
 //
 // The first tiers hold one replica each. Later ones are larger, because each tier adds an edge to
-// the [flow] network. [plan.level] evens out any imbalance that this causes.
+// the [flow] network. That is less precise, but [plan.level] later tries to even out the result.
 func (p *plan) steps() []int {
 	const fine = 16
 	var steps []int

@@ -5,9 +5,9 @@ import (
 	"slices"
 )
 
-// These are the costs of placing one copy on one node, in the [flow] networks that choose the
-// actives. Each cost is far larger than the one before, so they act as strict priorities: the
-// solver never accepts a larger cost in order to save several smaller ones.
+// These are the costs of placing one copy on one node, in the [flow] networks that place the
+// actives, alone or together with the replicas. The costs are far apart, so that they act as
+// priorities: saving several smaller costs doesn't make up for a larger one.
 const (
 	// seatBusy breaks ties in favour of moves that involve fewer nodes. It is the cost of promoting
 	// an existing replica, when the move builds a new copy that could become the active instead.

@@ -7,7 +7,7 @@ import "math"
 //
 // The share of replicas also depends on the server groups, because replicas go to other groups than
 // their active. For example, with two groups and one replica, the smaller group holds the replicas
-// of all actives in the larger group. So groups of unequal size make a perfectly even load
+// of all actives in the larger group. So groups of unequal size can make a perfectly even load
 // impossible.
 
 // setShares computes the targets for a balanced map: how many actives and replicas each node should
@@ -81,9 +81,9 @@ func (p *plan) wholeActives(g groupSums) []int {
 		if few >= fewReplicas || roundUp(many)-roundDown(few) <= limit {
 			break
 		}
-		// A group only holds replicas of other groups' actives, so it gets more replicas by giving
-		// up an active. To narrow the gap, move one active from the group with the fewest replicas
-		// per node to the group with the most.
+		// A group normally holds only replicas of other groups' actives, so it gets more replicas
+		// by giving up an active. To narrow the gap, move one active from the group with the fewest
+		// replicas per node to the group with the most.
 		_, _, at := extremes(loads,
 			func(group int) bool { return whole[group] > most[group]-g.size[group] },
 			func(group int) bool { return whole[group] < most[group] })

@@ -33,7 +33,7 @@ type spreader struct {
 	on [][2][]int
 	// kind[vb] is the same for vbuckets that have the same current active and the same type of
 	// move: building a copy, only changing the active, or none. When [spreader.exchange] looks for
-	// another vbucket to move, it only needs to try one of each kind.
+	// another vbucket to move, it only tries one of each kind.
 	//
 	// tried[k] is true if the current call of exchange has already tried kind k.
 	kind  []int

@@ -88,7 +88,7 @@ func (p *plan) placeCopiesApart() [][]int {
 		open[vb] = nobody
 	}
 	// With server groups, balancing only each node's total of copies may leave no balanced choice
-	// of actives. Placing actives and replicas separately avoids that. The roles are then dropped,
+	// of actives. So balance the actives and the replicas separately. The roles are then dropped,
 	// because the caller chooses the actives afresh.
 	members, replica := p.seatApart(open)
 	for vb, nodes := range replica {

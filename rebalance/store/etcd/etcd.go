@@ -223,8 +223,8 @@ func (w *waiter) report(now Wait) {
 // elect finds out who the leader is, and returns the value of the leader key. If there is no
 // leader, it tries to make this manager the leader.
 //
-// A manager whose [Options].Fitness check fails lets the other standbys go first. For such a
-// manager, elect returns "" until the cluster has been without a leader for [unfitDelay].
+// A manager whose [Options].Fitness check fails lets the other standbys go first. It only tries to
+// become the leader once there has been none for [unfitDelay]. During that wait, elect returns "".
 func (w *waiter) elect(ctx context.Context, profile Profile, unfit bool) (leader string, err error) {
 	fresh := w.calls == nil
 	if fresh {

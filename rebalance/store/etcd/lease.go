@@ -167,8 +167,8 @@ func (l *lease) ends() time.Time {
 	return l.end
 }
 
-// Until returns the time when the lease will expire unless it is renewed. No other manager can open
-// the store before then.
+// Until returns the time at which this manager will consider the lease expired, unless it is
+// renewed. No other manager can open the store before then.
 //
 // Compare the result with time.Now at once, rather than keeping it. The lease is timed with a clock
 // that keeps running while the machine is suspended, and the result is only converted from that
