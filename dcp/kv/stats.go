@@ -94,9 +94,9 @@ func cutVBucket(key string) (vb uint16, name string, ok bool) {
 // VBucketInfo describes one copy of a vbucket.
 type VBucketInfo struct {
 	State mcbp.VBucketState
-	// Topology is the replication topology that the last SET_VBUCKET carried, or nil if there was
-	// none. It consists of one or two chains of node names. An empty name is a position with no
-	// node assigned.
+	// Topology is the vbucket's replication topology, or nil if it has none. SET_VBUCKET sets it,
+	// and a takeover clears it. It consists of one or two chains of node names. An empty name is a
+	// position with no node assigned.
 	Topology [][]string
 	// HighSeqno is the newest seqno received.
 	HighSeqno uint64

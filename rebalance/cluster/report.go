@@ -212,8 +212,8 @@ type StepTime struct {
 type CopyReport struct {
 	Node  string `json:"node"`
 	Items Amount `json:"items"`
-	// By is the method by which the copy was built. It is empty if the node already had a copy, or
-	// if the move ended in the middle of a file transfer.
+	// By is the method by which the copy was built. It is empty if the node was already in the
+	// vbucket's chain, or if the move ended before a planned file transfer had succeeded or failed.
 	By CopyMethod `json:"by,omitempty"`
 	// Bytes is the size of the files, if the copy was built from files.
 	Bytes uint64 `json:"bytes,omitempty"`

@@ -36,8 +36,9 @@ const (
 	// The time of the loss is only known to within a second, so a failover loses at most
 	// maxProofAge + 1 s = 5 s of non-durable writes.
 	maxProofAge = 2 * WatchInterval
-	// snapshotSpacing is the minimum interval between the poll results that the tracker retains for
-	// a node. It limits their number when polls follow each other closely.
+	// snapshotSpacing is the minimum interval between the older poll results that the tracker
+	// retains for a node. It limits their number when polls follow each other closely. The newest
+	// result is always retained.
 	snapshotSpacing = 500 * time.Millisecond
 )
 

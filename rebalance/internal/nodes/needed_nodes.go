@@ -201,7 +201,7 @@ type FullNode struct {
 
 // StuckFor records a poll of a node that is out of memory or disk space, and returns how long the
 // node has made no progress. Progress means that the node has persisted something, or that a move
-// to it has ended.
+// to it has started or ended. The result is 0 if nothing is being moved to the node.
 //
 // The first parameter lists the vbuckets that are being moved to the node. The second has the
 // node's copies, or is nil if the node has not answered.

@@ -15,9 +15,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// This file checks whether a store describes the same cluster as a given list of nodes. Usually it
-// is enough that a node has the address that the store lists for it. If all addresses have changed,
-// the nodes are recognised by their failover logs, whose random UUIDs no other cluster can share.
+// This file helps to check whether a store describes the same cluster as a given list of nodes, if
+// no node has an address that the store lists. It recognises the nodes by their failover logs,
+// whose random UUIDs no other cluster can share.
 
 // FindData checks whether members' data can be found at other addresses. Each given node has a
 // member's name and the addresses to try. Names that aren't members are skipped. The first result

@@ -116,8 +116,9 @@ func (p *peer) wantedBuckets() (names []string) {
 	return names
 }
 
-// canSend reports whether one of the queued [updates] can be sent to the agent now. An update about
-// a bucket has to wait until the agent has started that bucket's worker.
+// canSend reports whether one of the queued [updates] can be sent to the agent now. A
+// [wire.CountRequest] or [wire.ExpectRequest] has to wait until the agent has started its bucket's
+// worker.
 func (p *peer) canSend(key updateKey) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()

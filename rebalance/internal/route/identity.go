@@ -88,12 +88,12 @@ func Disagreement(seeds, uuids []string) string {
 // the same name would trigger another attempt.
 const surveyInterval = time.Second
 
-// resolveDispute handles the case that a node in the client's map has reported a different bucket
-// of the same name. It does nothing unless that has happened.
+// resolveDispute handles the case that a node in the client's map has reported an unrelated bucket
+// of the same name: see [Map.isRelated]. It does nothing unless that has happened.
 //
 // It asks all nodes for their maps. Only the nodes in the client's current map get a vote. The
-// client switches if a majority of them have the same new bucket, and none of them reports the old
-// one.
+// client switches if a majority of them have the same new bucket, and none of them reports a map
+// that is related to the current one.
 func (c *Client) resolveDispute(ctx context.Context) {
 	if deadline, ok := ctx.Deadline(); ok && time.Until(deadline) < fetchTimeout {
 		// ctx ends too soon for the nodes to answer. [Client.poll] calls this method periodically,

@@ -138,9 +138,10 @@ func (c *Client) refresh(ctx context.Context, old *Map, addr string) bool {
 // adopt parses a map that the node at addr has sent, and makes it the client's map if it is newer
 // than the current one.
 //
-// A map of a different bucket with the same name is never adopted here. But if it comes from a node
-// in the client's current map, the bucket may really have been replaced. adopt then sets
-// c.disputed, so that [Client.resolveDispute] checks with the other nodes.
+// It never adopts the map of an unrelated bucket with the same name, such as one in another
+// cluster: see [Map.isRelated]. But if that map comes from a node in the client's current map, the
+// bucket may really have been replaced. adopt then sets c.disputed, so that [Client.resolveDispute]
+// checks with the other nodes.
 func (c *Client) adopt(raw []byte, addr string) error {
 	c.mu.Lock()
 	same, before := bytes.Equal(raw, c.raw), c.newest

@@ -109,7 +109,8 @@ var quoted = regexp.MustCompile(`"[^"]*"|'[^']{2,}'`)
 // syntaxError records an error from the YAML parser as a validation error.
 //
 // The parser's message may quote a piece of the file, which could be a password. So syntaxError
-// replaces each quotation with "…", unless the quoted text is one of the given configuration keys.
+// replaces each quotation with "…", unless it is one of the given configuration keys, or a single
+// character in single quotes.
 func (d *decoder) syntaxError(err error, keys []string) {
 	e := &Error{File: d.file, Why: "is not YAML"}
 	if at, ok := errors.AsType[yaml.Error](err); ok {

@@ -135,9 +135,9 @@ func Update(c *layout.Cluster, dir, fetched, from string) (change string, err er
 	if err != nil {
 		return "", err
 	}
-	// Merge every machine's [layout.History] into ours, because a machine refuses changes from an
-	// operator who lacks its latest entry. Put the extra entries first, since the last one says
-	// whether a change is unfinished.
+	// Merge every machine's [layout.History] into that of the chosen copy, because a machine
+	// refuses changes from an operator who lacks its latest entry. Put the extra entries first,
+	// since the last one says whether a change is unfinished.
 	lines := layout.ParseHistory(fresh[layout.Private+"/"+layout.History].content)
 	for _, r := range records {
 		lines = append(slices.DeleteFunc(slices.Clone(r.lines), func(line string) bool { return slices.Contains(lines, line) }), lines...)
