@@ -104,7 +104,7 @@ type vbucket struct {
 }
 
 // maxPreviousOpaques is how many opaques of closed streams each vbucket remembers, in order to
-// recognize their late STREAM_ENDs. We assume that a STREAM_END never lags further behind than this
+// recognise their late STREAM_ENDs. We assume that a STREAM_END never lags further behind than this
 // many streams.
 const maxPreviousOpaques = 16
 
@@ -1039,7 +1039,7 @@ func (m *consumerMachine) setState(v *vbucket, s streamState) {
 }
 
 // forget moves the current stream's opaque to the list of previous ones. A late STREAM_END with
-// that opaque is then recognized as stale, rather than as unknown.
+// that opaque is then recognised as stale, rather than as unknown.
 func (v *vbucket) forget() {
 	if !v.known {
 		return

@@ -190,7 +190,7 @@ func (s *Service) interrupt(ctx context.Context, next *step) error {
 		return s.Orchestrator.Yield(ctx)
 	}
 	name := next.nodes[0]
-	// Only interrupt the rebuild in favor of this node if its old copies hold at least half of the
+	// Only interrupt the rebuild in favour of this node if its old copies hold at least half of the
 	// data to be copied. Otherwise the rebuild is faster, because it uses the disks of all
 	// surviving nodes. If several nodes are due back, the threshold is divided by their number.
 	hasData := s.Planner.ShareOfRebuild(ctx, f.leftBuckets(next), name) >= 0.5/float64(max(len(f.Returns), 1))
