@@ -102,8 +102,9 @@ func (f From) PID() *PID {
 // returns that error. If the callee dies before answering, Call fails at once with the callee's
 // exit reason (as an *UnansweredError if that is Normal), or with NoProcess if it was already dead.
 //
-// Call fails with a *WaitError when ctx ends, and with ErrCallingSelf in the callee's own
-// callbacks. A ctx without a deadline is fine: the call returns at the latest when the callee dies.
+// Call fails with a *WaitError when ctx ends, and with ErrCallingSelf if ctx comes from the
+// callee's own [Context.Ctx]. A ctx without a deadline is fine: the call returns at the latest when
+// the callee dies.
 //
 // The exit reason [Shutdown] is returned wrapped, so test for it with errors.Is. Without the
 // wrapping, a caller that exited with this error would seem to have stopped normally.
@@ -233,8 +234,8 @@ type finalReply struct {
 // The answer is sent after Terminate has run, even if Terminate crashes. The process may still be
 // alive, and hold its name, for a moment afterwards. Several answers are sent in order.
 //
-// If the process is killed or dies of an exit signal, the caller gets the exit reason instead of
-// the answer.
+// If the process is killed, or dies of an exit signal that it doesn't trap, the caller gets the
+// exit reason instead of the answer.
 func (c *Context) ReplyLast(from From, v any) {
 	w := c.forLater()
 	w.replies = append(w.replies, finalReply{from, v})
@@ -251,15 +252,15 @@ func (p *PID) replyLast() {
 	}
 }
 
-// request is an asynchronous call. The caller, which owns the request, gets the outcome later,
-// either as a [Response] message or through a [Pending].
+// request is an asynchronous call. The caller gets the outcome later: as a [Response] message,
+// through a [Pending], or through the respond function.
 type request struct {
 	call
 	atOwner node[resource]
 	pending *Pending // if nil, tag and timer are used
 	// respond is set if the request came from a Proto.Actor actor, and sends that actor the
-	// outcome. It is called with locks held. It is a pointer because [Pending] contains a request,
-	// and a plain func field would make Pending incomparable.
+	// outcome. It may be called with locks held. It is a pointer because [Pending] contains a
+	// request, and a plain func field would make Pending incomparable.
 	respond *func(value any, err error)
 	tag     any
 	timer   Stopper // guarded by the owner's lock until set

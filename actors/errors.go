@@ -184,9 +184,9 @@ type peerError struct{ reason error }
 func (e peerError) Error() string { return e.reason.Error() }
 func (e peerError) Unwrap() error { return e.reason }
 
-// asFailure prepares an error for being passed to another process. If the error is Normal or
-// Shutdown, or wraps one of them, it is wrapped in a [peerError]. Otherwise a process that returns
-// the error from a callback would seem to have exited cleanly.
+// asFailure prepares an error for being passed to another process. It wraps an orderly exit reason,
+// such as Normal or Shutdown, in a [peerError]. Without that, a process that returns the error from
+// a callback would seem to have exited cleanly.
 func asFailure(err error) error {
 	if isOrderly(err) {
 		return peerError{err}

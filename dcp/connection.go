@@ -14,9 +14,9 @@ import (
 	"github.com/shearpin/shearpin/dcp/relay"
 )
 
-// producerExitLimit is the longest that [consumerConn] stays alive after the producer's socket has
-// failed. The delay lets the process of the producer connection, which knows the real cause, exit
-// first.
+// producerExitLimit is how long [consumerConn] delays its own crash after the producer's socket has
+// failed. The delay lets the process of the producer connection exit first, so that the failure is
+// attributed to the producer.
 const producerExitLimit = time.Second
 
 // consumerConn is the process for the consumer's end of a replication. It runs the relay and the
@@ -219,9 +219,8 @@ func (cc *consumerConn) HandleInfo(c *actors.Context, msg any) error {
 	return nil
 }
 
-// report tells the replicator if the connection has crashed. The consumerConn doesn't exit until
-// the replicator has published the crash, so that tearing down the connection doesn't delay the
-// news.
+// report tells the replicator if the connection has crashed. The consumerConn waits for the
+// replicator's reply before it exits, so that tearing down the connection doesn't delay the news.
 func (cc *consumerConn) report(c *actors.Context) {
 	if cc.exiting() {
 		c.Send(cc.env.replicator.Load(), consumerCrashed{c.Self(), cc.crash})
@@ -341,8 +340,9 @@ func (cc *consumerConn) hasUnwritten(side relay.Side) bool { return cc.relay.Unw
 // handleRelayStopped is called when the [relay.Relay] stops forwarding frames, usually because a
 // socket has failed. Normally the consumerConn crashes at once.
 //
-// If the producer's socket failed, the consumerConn waits up to [producerExitLimit] for the
-// producer's process to exit, because only that process knows the real cause.
+// If the producer's socket failed, the consumerConn passes the error to the producer's process,
+// which exits with it. The consumerConn then waits up to [producerExitLimit] to be stopped by its
+// supervisor.
 func (cc *consumerConn) handleRelayStopped(c *actors.Context, err error) {
 	var failure *relay.Failure
 	cause := err
