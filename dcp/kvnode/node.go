@@ -283,7 +283,8 @@ func (n *Node) selectBucket(c *conn, name string) bool {
 }
 
 // deleteBucket deletes the named bucket and closes every connection that has selected it. The
-// exception is asking, the requesting connection, which stays open with no bucket selected.
+// exception is asking, the requesting connection: unless it is a DCP connection, it stays open with
+// no bucket selected.
 //
 // A graceful deletion only unloads the bucket: see [bucket.shut].
 func (n *Node) deleteBucket(name string, isGraceful bool, asking *conn) mcbp.Status {
@@ -678,8 +679,9 @@ type storedSettings struct {
 }
 
 // createFile creates the file for a new bucket, and starts the bucket's flusher. It does nothing if
-// the bucket is ephemeral or the node has no directory. It fails if a damaged file of the same name
-// exists, until an operator moves that file away.
+// the bucket is ephemeral or the node has no directory. If the node found a damaged file of the
+// same name when it started, createFile fails until an operator moves that file away and restarts
+// the node.
 func (b *bucket) createFile() error {
 	d := b.node.disk
 	if d == nil || b.ephemeral {

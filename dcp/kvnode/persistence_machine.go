@@ -64,7 +64,7 @@ func (h header) Valid() bool {
 }
 
 // afterRestart returns the header that a copy should use after the node has restarted. It differs
-// from h only for an active copy after a crash.
+// from h only if the copy is active and clean is false, as it is after a crash.
 //
 // Such a copy may have lost changes that it had already sent to its replicas, so its new writes
 // must begin a new history. The failover log gets an entry with the given UUID, starting at the end

@@ -478,8 +478,8 @@ func (p *producer) control(f mcbp.Frame) mcbp.Status {
 }
 
 // permissions lists the CONTROL settings that the producer accepts but ignores, with the valid
-// values of each. They only allow a producer to do something, such as to send snapshots out of
-// order, and this producer never does it.
+// values of each. They are either scheduling hints, or allow something that this producer never
+// does, such as sending snapshots out of order.
 var permissions = map[string][]string{
 	"set_priority":                  {"high", "medium", "low"},
 	"backfill_order":                {"round-robin", "sequential"},

@@ -427,8 +427,7 @@ func (s featureSet) list() (features []mcbp.Feature) {
 	return features
 }
 
-// offered is the set of features that the node agrees to if a client requests them in HELLO. Some
-// of them, such as extended error codes, change nothing unless the client makes use of them.
+// offered is the set of features that the node agrees to if a client requests them in HELLO.
 var offered = func() (s featureSet) {
 	for _, f := range []mcbp.Feature{
 		mcbp.FeatureMutationSeqno,

@@ -285,8 +285,8 @@ func statDCP(b *bucket, s stats, args []string) mcbp.Status {
 }
 
 // statTakeover implements the "dcp-vbtakeover" stat group, which estimates how many items a
-// vbucket's stream on a given connection still has to send. The estimate is 0 only if nothing is
-// left.
+// vbucket's stream on a given connection still has to send. The estimate is also 0 if the
+// connection has no such stream, or the stream's backfill hasn't been counted yet.
 func statTakeover(b *bucket, s stats, args []string) mcbp.Status {
 	if len(args) < 1 || len(args) > 2 {
 		return mcbp.StatusInvalid

@@ -597,9 +597,9 @@ func (c *conn) changeParts(b *bucket, f mcbp.Frame, r *subdocRequest) *mcbp.Pack
 		if status != mcbp.StatusSuccess {
 			return c.refuse(f, status)
 		}
-		// While traffic is disabled, the bucket allows deletions but no other changes. As in real
-		// engines, a sub-document request only qualifies if it deletes a document that has extended
-		// attributes, and keeps none of those attributes.
+		// While traffic is disabled, the bucket refuses most changes, but allows deletions. As in
+		// real engines, a sub-document request only qualifies if it deletes a document that has
+		// extended attributes, and keeps none of those attributes.
 		removes := it.deleted && len(it.value) == 0 && old != nil && old.datatype&mcbp.DatatypeXattr != 0
 		if b.isDegraded() && !removes {
 			return c.answer(f, mcbp.StatusTemporaryFailure)

@@ -15,8 +15,8 @@ import (
 
 // A bucket's file is replaced with a new one when it is compacted, and when it turns out to be
 // damaged. The new file is written under a temporary name, and renamed only once it is complete. So
-// a crash at any moment leaves one good file. At the next start, [Dir.Finish] deals with any
-// temporary files.
+// a crash never leaves a half-written file in the old one's place. At the next start, [Dir.Finish]
+// deals with any temporary files.
 
 const (
 	// unfinishedSuffix marks a file that is still being created. If the process exits meanwhile,
