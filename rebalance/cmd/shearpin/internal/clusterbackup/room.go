@@ -9,9 +9,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/util/printable"
 )
 
-// This file checks that the restored documents will fit into the buckets' memory quotas. The check
-// runs before anything is written, because a node that runs out of memory during a restore can't
-// warm up after its next restart.
+// This file estimates whether the restored documents will fit into the buckets' memory quotas.
+// [Job.checkRoom] checks that before any document is written, because a node that runs out of
+// memory during a restore can't warm up after its next restart.
 
 const (
 	// perDocument is roughly how many bytes of memory a document needs besides its key and value.
@@ -45,8 +45,8 @@ func (b *plannedBucket) copiesOn(status cluster.Status) map[string]int {
 }
 
 // neededQuota returns 0 if the restored documents will fit into the bucket's memory quota on every
-// node. Otherwise it returns a larger quota to recommend to the operator, which includes some
-// headroom.
+// node, or if the nodes can evict whole documents. Otherwise it returns a larger quota to recommend
+// to the operator, which includes some headroom.
 func (b *plannedBucket) neededQuota(status cluster.Status) (needed int64) {
 	if b.Eviction == cluster.AutoDelete { // a cache makes room, and the restore reports that
 		return 0

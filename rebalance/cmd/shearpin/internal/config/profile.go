@@ -56,9 +56,9 @@ func (ck *checker) retiredManagers() {
 	}
 }
 
-// localKeys are the configuration keys in which managers are allowed to differ. These keys either
-// hold one machine's addresses, paths and logins, or only matter when a cluster is created. All
-// other keys should have the same value on every manager.
+// localKeys are the configuration keys in which managers are allowed to differ. Most of these keys
+// either hold one machine's addresses, paths and logins, or only matter when a cluster is created.
+// All other keys should have the same value on every manager.
 var localKeys = []string{
 	"nodes", "buckets", "credentials", "tls", "peer_tls", "store", "etcd", "managers", "control", "log",
 	"management.listen", "management.advertise", "management.external", "management.certificate", "management.key",

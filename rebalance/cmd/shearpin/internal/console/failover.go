@@ -107,8 +107,8 @@ func (c *Console) Janitor(j client.Janitor) {
 }
 
 // groupByCause turns a bucket's problems into lines for printing. Some problems concern "held"
-// vbuckets, which the janitor leaves for an operator to repair. Held vbuckets with the same cause
-// share a single line.
+// vbuckets, which the janitor has left unchanged because it can't repair them safely. Held vbuckets
+// with the same cause share a single line.
 func groupByCause(problems []string, held []rebalance.HeldVBucket) (lines []string) {
 	byReason, vbs := map[string]rebalance.HeldVBucket{}, map[string][]string{}
 	for _, h := range held {

@@ -133,7 +133,8 @@ var unknownNote = problemNote{kind: "unknown"}
 
 // Run keeps the engine's users, certificate and settings up to date until ctx ends. It applies them
 // whenever they change or the engine restarts, and gives applications access to buckets that have
-// become ready. Run never gives up, and logs each problem once.
+// become ready. Run never gives up. If an update keeps failing for the same reason, it logs that
+// only once.
 func (k *Keeper) Run(ctx context.Context, log *slog.Logger) {
 	defer func() {
 		k.lock <- struct{}{}
