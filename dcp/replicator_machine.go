@@ -98,7 +98,7 @@ var errNotAdmitted = errors.New("the consumer doesn't admit clients")
 
 // handleConsumerNotAdmitted is called when we can't connect because the consumer has client traffic
 // disabled. It fails the pending fence requests, which are waiting for a new connection. Otherwise
-// they could deadlock: a caller of [Manager.Fence] or [Manager.Prepare] may not enable traffic
+// they could deadlock: a caller of [Manager.Fence] or [Manager.Prepare] might not enable traffic
 // until that call returns.
 func (m *replicatorMachine) handleConsumerNotAdmitted() {
 	for _, f := range m.fences {
@@ -268,7 +268,7 @@ func (m *replicatorMachine) fenceAfter(id callID, incarnation uint64) {
 }
 
 // beginShut begins the shutdown. Calls that are queued for the connections fail with ErrShut, and
-// so do all later calls.
+// so do later calls to change streams.
 func (m *replicatorMachine) beginShut() {
 	m.shut = true
 	m.cancelWaiting(ErrShut)

@@ -218,10 +218,10 @@ func (c *Cluster) handleNodeReturn(node string) {
 	c.router.Returned(node)
 }
 
-// tree returns the cluster's supervision tree. The workers come first: there is a subtree for each
-// bucket on each node. They are followed by the "control" subtree, whose processes direct those
-// workers. If the workers' part of the tree fails, the control subtree restarts too, and finds out
-// from the store which workers should exist.
+// tree returns the cluster's supervision tree. The workers come first: a subtree for each bucket on
+// each node without an agent, and then the connections to the agents. They are followed by the
+// "control" subtree, whose processes direct the workers. If the workers' part of the tree fails,
+// the control subtree restarts too, and finds out from the store which workers should exist.
 func (c *Cluster) tree() supervisor.Spec {
 	worker := func(id string, start func() actors.Process) supervisor.ChildSpec {
 		return supervisor.Worker(id, start, actors.WithName(id), actors.WithKind(id))

@@ -240,8 +240,8 @@ type Managers struct {
 	// endpoints. It is empty if etcd doesn't report its members.
 	EtcdPeers []string `json:"etcd_peers,omitempty"`
 	// EmptyStore warns that this manager's store is probably the wrong one or has been wiped: the
-	// store has no buckets, and all agents reject this manager. The cluster may already have
-	// another leader.
+	// store has no buckets, and all agents that respond reject this manager. The cluster may
+	// already have another leader.
 	EmptyStore bool `json:"empty_store,omitempty"`
 	// LostButAnswering lists nodes that were declared lost in a disaster recovery in the last 30
 	// days, but whose addresses accept connections again. That is dangerous if it is the old

@@ -101,7 +101,7 @@ type Return struct {
 	// Obstacle says why the node is not added back even if it is up.
 	Obstacle string `json:"obstacle,omitempty"`
 	// Manual means that the problem described in Obstacle may not go away by itself, so an operator
-	// may have to act. Only then does the status suggest commands for this node.
+	// may have to act.
 	Manual bool `json:"manual,omitempty"`
 	// Planned means that the node is expected to be away, because it has handed its actives over
 	// for a clean stop. It is set for 2 min after the handover, and while the node is being added

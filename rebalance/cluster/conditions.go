@@ -5,7 +5,7 @@ type Condition string
 
 // The conditions. The command "shearpin wait" has flags of the same names.
 const (
-	// Healthy means that all of the following hold:
+	// Healthy means that the cluster has no known fault. In particular:
 	//   - All active nodes and their agents are up.
 	//   - Every vbucket has its active and all its replicas, and the replicas are in sync.
 	//   - No copy is known to be unreadable.
