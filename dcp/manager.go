@@ -158,8 +158,8 @@ func (m *Manager) ask(ctx context.Context, msg any) (any, error) {
 }
 
 // Prepare begins a new epoch, and returns once nothing from an earlier epoch can take effect any
-// more. Pending calls of lower epochs fail at once with [ErrSuperseded]. An epoch lower than the
-// highest one so far is refused with [StaleEpoch].
+// more. Pending stream changes fail at once with [ErrSuperseded]. An epoch lower than the highest
+// one so far is refused with [StaleEpoch].
 //
 // Earlier work may still be running in the engines, so Prepare cleans up:
 //
@@ -307,10 +307,10 @@ func (m *Manager) Shut(ctx context.Context) error {
 // Suspend tells the manager that its callers have gone away, for example because their network
 // connection has broken. It never blocks.
 //
-// Requests that have not reached an engine yet fail with [ErrSuspended], so that they can't take
-// effect long after their callers have given up. New requests fail too, until [Manager.Continue] or
-// the next [Manager.Prepare]. The manager still finishes what the engines are working on, and still
-// reopens lost streams.
+// Stream changes that have not reached an engine yet fail with [ErrSuspended], so that they can't
+// take effect long after their callers have given up. New requests to change streams fail too,
+// until [Manager.Continue] or the next [Manager.Prepare]. The manager still finishes what the
+// engines are working on, and still reopens lost streams.
 func (m *Manager) Suspend() { m.tell((*managerMachine).suspend) }
 
 // Continue undoes [Manager.Suspend]. It never blocks.

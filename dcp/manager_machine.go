@@ -411,7 +411,7 @@ func (m *managerMachine) step(w *work, now time.Time) {
 }
 
 // batch adds stream operations to the next call that a replication will get. If the replication
-// can't take them, for example because it is overloaded, w fails and the stream is left unchanged.
+// can't take them, for example because it is overloaded, w fails.
 func (m *managerMachine) batch(key replicationKey, w *work, now time.Time, changes ...streamChange) {
 	if err := m.accept(key, len(changes)); err != nil {
 		m.finish(w, err, now)

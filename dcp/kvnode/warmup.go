@@ -232,9 +232,9 @@ func (b *bucket) loadOne(w *warmup, id uint16) bool {
 	return true
 }
 
-// damage is called when a vbucket can't be read. It returns a record for the vbucket's [header],
-// with the cause and the name under which the damaged file will be kept. All vbuckets of a bucket
-// share one file, so every call returns the same name.
+// damage is called when a vbucket, or another part of the file, can't be read. It returns a record
+// for a vbucket's [header], with the cause and the name under which the damaged file will be kept.
+// All vbuckets of a bucket share one file, so every call returns the same name.
 func (w *warmup) damage(err error) *damage {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -443,7 +443,7 @@ func countItems(f *disk.File, ids []uint16) (items int64) {
 	return items
 }
 
-// This file handles buckets whose file is damaged.
+// The code below handles buckets whose file is damaged.
 //
 // A copy with missing documents must never be mistaken for a complete one. A manager might make it
 // the active, and its replicas would then roll back to match it. So if any part of a vbucket can't
