@@ -82,8 +82,8 @@ func watchContainer(ctx context.Context, folder string) (stop func()) {
 // MayBeInOtherContainer reports whether the daemon's executable is missing for a possibly harmless
 // reason: the engine may run in a different container than the current process.
 //
-// Once the engine has started, a file in its folder says whether that is so. Until then, the only
-// clue is whether the current process is PID 1, which means that it has a container to itself.
+// Either of two clues is enough. The engine leaves a file in its folder that identifies its
+// container. And if the current process is PID 1, it has a container to itself.
 func (c *Config) MayBeInOtherContainer() bool {
 	_, err := os.Stat(c.Command)
 	return os.IsNotExist(err) && (os.Getpid() == 1 || hoststat.New(c.Folder).InOtherContainer())

@@ -212,8 +212,8 @@ func (d *Demo) recordEventLog(ctx context.Context, seen *observations) {
 	}
 }
 
-// bulkClients is the number of clients that load the documents and later read them back. The
-// background writers reuse these clients, and more are only created if there are more writers.
+// bulkClients is the minimum number of clients that load the documents and later read them back.
+// The background writers reuse these clients, and more are only created if there are more writers.
 const bulkClients = 4
 
 // connectClients connects clients for the bulk work and one per writer.

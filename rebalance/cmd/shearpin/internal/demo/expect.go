@@ -33,8 +33,8 @@ type observations struct {
 	// twoActives lists the vbuckets that had two actives. The demo only watches for that if it
 	// kills or freezes an agent or a manager.
 	twoActives []workload.TwoActives
-	// abort is how long after the injected fault the rebalance was reported as failed. It is nil if
-	// no fault struck, or if the rebalance didn't fail.
+	// abort is how long after the injected fault became noticeable the rebalance was reported as
+	// failed: see [noticeableAt]. It is nil if no fault struck, or if the rebalance didn't fail.
 	abort *time.Duration
 	// exits are the connection processes that ended abnormally after the fault was armed, in order.
 	exits []exit

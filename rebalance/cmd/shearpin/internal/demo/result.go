@@ -35,8 +35,9 @@ type Result struct {
 	JanitorRuns        int     `json:"janitor_runs"`
 	Seconds            Decimal `json:"seconds"`
 
-	// Interrupted means that the user cut the demo short, so unmet expectations don't count as
-	// failures. It is left out of the JSON output, where the Error field mentions the interruption.
+	// Interrupted means that the user cut the demo short, so the printed summary doesn't list the
+	// unmet expectations. It is left out of the JSON output, where the Error field mentions the
+	// interruption.
 	Interrupted bool `json:"-"`
 }
 

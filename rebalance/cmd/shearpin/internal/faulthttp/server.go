@@ -62,7 +62,7 @@ type handler struct {
 // NewServer returns an HTTP server that injects faults into a node. The node must have been started
 // with the given script. Close the server when done.
 //
-// The server calls the restart function to bring the node up again after a kill or a stop. Set the
+// On POST /restart, the server calls the restart function to bring the node up again. Set the
 // anywhere parameter if the server should accept requests from other machines too.
 func NewServer(script *fault.Script, node *kvnode.Node, restart func() error, anywhere bool) *http.Server {
 	h := &handler{script: script, node: node, anyHost: anywhere, faults: map[uint64]*fault.Fault{}}

@@ -199,7 +199,8 @@ func (c *Cluster) Alter(dir string, retire []string, hosts []Host, managers int)
 }
 
 // repeats reports whether the latest [Change] already covers everything that a command asks for:
-// the hosts to retire, the hosts to add, and the number of managers.
+// the hosts to retire, the hosts to add, and the number of managers. A command that only adds hosts
+// never counts as a repeat.
 func (c *Cluster) repeats(retire []string, hosts []Host, managers int) bool {
 	if c.Change == nil || (len(retire) == 0 && (managers == 0 || !c.Change.IntoEtcd)) {
 		return false

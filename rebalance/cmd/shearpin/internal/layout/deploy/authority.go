@@ -7,7 +7,7 @@ import (
 )
 
 // caPlan returns a [Plan] with the opening steps for one phase of a CA replacement: "trust",
-// "switch" or "drop". The plan skips the given hosts.
+// "switch" or "drop". The plan reports the given hosts as skipped.
 //
 // If the replacement has already finished, the plan stops early, with the second argument as its
 // exit status.
@@ -106,9 +106,9 @@ const agentsRestart = "Agents and managers restart, which delays durable writes 
 
 func (p *Plan) awaitAgents() { p.add("Wait for all agents", onManager(awaitAgents)) }
 
-// requireTrust adds steps to p that check two things: "shearpin machines replace-ca switch" has
-// been run, and the given hosts are up and trust the new CAs. The reason is shown to the operator
-// if a host is down.
+// requireTrust adds steps to p that check two things: the operator's folder has switched to the new
+// CAs, and the given hosts are up and trust those CAs. The reason is shown to the operator if a
+// host is down.
 func (pl Planner) requireTrust(p *Plan, reason string, hosts []layout.Host) {
 	p.require("Check that the folder has the new keys", locally("test ! -e", privatePath(pl.dir, layout.NextCAs)),
 		"shearpin machines replace-ca switch comes first.")

@@ -54,7 +54,7 @@ func (pl Planner) compare(first string, joining []layout.Host, leaving []layout.
 }
 
 // compareUnrecorded returns shell code that checks that the operator's files match the running
-// cluster. It is the fallback for machines that have no [layout.History] to compare. The code
+// cluster. It is the fallback for when no machine has a [layout.History] to compare. The code
 // checks:
 //
 //   - the CAs and the lists of managers and nodes, on the managers' machines;
