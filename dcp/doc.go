@@ -29,8 +29,8 @@
 //     But once the producer has accepted the stream, the answer is due within 20 times Limits.Add,
 //     however many frames arrive.
 //  2. Once the ADD_STREAM has been answered, a STREAM_END simply ends the stream, and [StreamEnded]
-//     is published. If the call that asked for the stream hasn't returned yet, it fails with
-//     [StreamEndedError].
+//     is published. If the call that opened the stream hasn't returned yet, it fails with
+//     [StreamEndedError] instead.
 //  3. A STREAM_END before that answer crashes the connection with [UnexpectedStreamEnd], and the
 //     caller gets the error at once.
 //  4. An answer with an opaque that no request has used also crashes the connection.

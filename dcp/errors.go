@@ -12,9 +12,9 @@ import (
 
 // Errors to test for with errors.Is.
 var (
-	// ErrSuperseded is returned by calls that are still pending when [Manager.Prepare] begins a
-	// newer epoch. A queued change to a vbucket also fails with it if a later change takes its
-	// place.
+	// ErrSuperseded is returned by calls to change streams that are still pending when
+	// [Manager.Prepare] begins a newer epoch. A queued change to a vbucket also fails with it if a
+	// later change takes its place.
 	ErrSuperseded = errors.New("superseded by a newer epoch")
 	// ErrSuspended is returned by calls that had not reached a node when [Manager.Suspend] was
 	// called, and by new calls until [Manager.Continue] is called.

@@ -116,9 +116,9 @@ type (
 		At  time.Time
 	}
 	// ReplicationFenced is published when the manager has deliberately closed a replication's
-	// connections, so that it can end their streams by reconnecting under the same name (see
-	// [Manager.Fence]). All of the replication's streams are gone. The manager restores them,
-	// except those that an operation such as a move owns (see [Manager.Apply]).
+	// connections in order to reconnect, for example for [Manager.Fence] or [Manager.Refresh]. All
+	// of the replication's streams are gone. The manager restores them, except those that an
+	// operation such as a move owns (see [Manager.Apply]).
 	ReplicationFenced struct {
 		Link
 		Incarnation uint64

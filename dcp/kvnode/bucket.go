@@ -577,8 +577,8 @@ func (b *bucket) takesReplicas() bool {
 // flow control. Once the bucket is full, a well-behaved producer can still send one flow-control
 // buffer of data, plus one document of the largest size.
 //
-// The buffers count bytes on the wire. Comparing them with memory is safe, because an item takes no
-// more memory than its message.
+// The buffers count bytes on the wire. They can be compared with memory, because an item takes
+// about as much memory as its message.
 func (b *bucket) isOverrun() bool {
 	if b.takesReplicas() {
 		return false

@@ -330,9 +330,9 @@ func (b *bucket) markManaged() mcbp.Status {
 }
 
 // markPublished is called when a cluster manager sets the bucket's cluster map. It ends standalone
-// mode as markManaged does. In addition, the bucket no longer enables client traffic by itself
-// after a restart. The manager does that, once it has checked that none of the vbuckets has become
-// active on another node.
+// mode as markManaged does. In addition, a bucket that was created standalone no longer enables
+// client traffic by itself after a restart. The manager does that, once it has checked that none of
+// the vbuckets has become active on another node.
 func (b *bucket) markPublished() mcbp.Status {
 	b.admin.Lock()
 	defer b.admin.Unlock()
