@@ -151,8 +151,8 @@ func (e *NodeError) Error() string {
 	return fmt.Sprintf("node %s: %v", e.Node, e.Err)
 }
 
-// namesNode reports whether the error's message already mentions the given node. This package's
-// errors have a namedNode method that returns the node they mention.
+// namesNode reports whether the error's message already mentions the given node. Some of this
+// package's errors have a namedNode method that returns the node they mention.
 func namesNode(err error, node string) bool {
 	switch e := err.(type) { //nolint:errorlint // a wrapped error's node may not be in the text
 	case *kv.ConnectError:

@@ -91,8 +91,8 @@ func (e *HistoryNeeded) cause() string {
 type Conflict struct {
 	Bucket string
 	VB     uint16
-	// Copies are the conflicting copies, sorted so that the one with the most durable writes comes
-	// first. Ties go to the copy with the most writes overall.
+	// Copies are the conflicting copies, sorted so that the one with the latest durable write, by
+	// seqno, comes first. Ties go to the copy with the highest seqno.
 	Copies []ConflictingCopy
 }
 

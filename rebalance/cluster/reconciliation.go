@@ -7,9 +7,9 @@ type Reconciliation struct {
 	Converged bool
 	// Waiting says what the cluster is waiting for, in sentences whose wording may change.
 	Waiting []string
-	// Loss is set if the next step could lose data, and so was not taken. It describes the data at
-	// risk, and names the method to call if you accept the loss. If an operation was refused, Loss
-	// wraps that operation's error, such as an *[UnsafeFailover].
+	// Loss is set if the next step could lose data, and so was not taken. It describes the risk,
+	// and says how to proceed if you accept it. If an operation was refused, Loss wraps that
+	// operation's error, such as an *[UnsafeFailover].
 	//
 	// Don't accept losses automatically. A node may yet return with the data, and the cluster then
 	// proceeds by itself.

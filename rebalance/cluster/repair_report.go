@@ -159,8 +159,8 @@ type BucketFailover struct {
 	// was made active. The failover only makes that choice if the request allows it. The other
 	// copies keep their data.
 	Overruled map[uint16]string `json:"overruled,omitempty"`
-	// HalfBuilt maps each vbucket whose only surviving copy was incomplete to the node with that
-	// copy. The request allowed the loss, so the copy was made active although it lacks documents.
+	// HalfBuilt maps each vbucket whose surviving copies were all incomplete to the node whose copy
+	// was made active. That copy may lack documents of any age.
 	HalfBuilt map[uint16]string `json:"half_built,omitempty"`
 	// InDoubt lists the vbuckets whose new active may have wrong data, sorted. Either that copy is
 	// unreadable, or it differs from another copy that may be the correct one.
@@ -171,9 +171,10 @@ type BucketFailover struct {
 	// Losses are changes that may have been lost in the failover. The request had
 	// accepted that risk.
 	Losses []PossibleLoss `json:"losses,omitempty"`
-	// Refused maps each vbucket that could not be failed over to the reason: *[WaitingForNodes],
-	// *[UnknownVBucket], *[Conflict], *[OrphanedData], *[HalfBuilt], *[IncompleteCopies] or
-	// *[StillReplicating]. The chain of such a vbucket still includes the failed-over node.
+	// Refused maps each vbucket that could not be failed over to the reason, such as
+	// *[WaitingForNodes], *[UnknownVBucket], *[Conflict], *[OrphanedData], *[HalfBuilt],
+	// *[IncompleteCopies] or *[StillReplicating]. The chain of such a vbucket still includes the
+	// failed-over node.
 	Refused map[uint16]error `json:"-"`
 	// Errs lists the errors from individual nodes and steps of the failover. The janitor later
 	// finishes the work that failed.

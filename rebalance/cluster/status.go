@@ -88,8 +88,9 @@ type Status struct {
 	// Advice says what an operator should do next, one action per entry. Some entries may be
 	// alternatives, of which only one is needed.
 	//
-	// Nodes that are not running, or are out of memory or disk space, are dealt with first. Advice
-	// on failed-over nodes and on missing or lagging replicas follows once all nodes are running.
+	// Nodes that are not running, or are out of memory or disk space, are dealt with first. Most
+	// advice on failed-over nodes and on missing or lagging replicas only follows once the nodes
+	// that the buckets need are running.
 	Advice []Remedy `json:"advice,omitempty"`
 	// Unsafe is set if failing over the nodes that are down would lose data. It names those nodes,
 	// and describes the data. It lists all affected vbuckets, whereas Advice may name only the
@@ -167,9 +168,9 @@ type BucketStatus struct {
 	// ProblemDetails has the entries of Problems in the same order, with their kinds and nodes.
 	// Since 1.3.
 	ProblemDetails []HealthProblem `json:"problem_details,omitempty"`
-	// OutOfMemory lists the nodes that are reported as [NodeFull] only because this bucket has run
-	// out of memory on them. A node isn't listed if there is another cause as well, such as a full
-	// disk. Since 1.3.
+	// OutOfMemory lists the nodes that are reported as [NodeFull] because this bucket has run out
+	// of memory on them. A node isn't listed if it also has a problem other than memory, such as a
+	// full disk. Since 1.3.
 	OutOfMemory []string `json:"out_of_memory,omitempty"`
 	// Held are the vbuckets that the janitor left unchanged because it could not repair them
 	// safely, sorted.
@@ -204,7 +205,7 @@ type MapSummary struct {
 	Lost  int `json:"lost"`
 	Short int `json:"short"`
 	// Dead counts the vbuckets whose active copy doesn't serve clients, although its engine is
-	// running. There are two possible causes:
+	// running. The usual causes are:
 	//   - The engine hasn't loaded the bucket yet.
 	//   - Another node is down, and the manager keeps the copy offline until that node returns or
 	//     is failed over.
