@@ -31,7 +31,8 @@ type Request struct {
 	//
 	// Use it to get durable writes working again quickly after a failover. The new replicas are
 	// spread over the nodes that already hold the bucket, so many disks share the work. That is
-	// faster than copying everything to one new node. The buckets with the least work go first.
+	// faster than copying everything to one new node. Buckets with too few copies for durable
+	// writes go first.
 	RebuildOnly bool
 	// AllowExpiry lets the rebalance go ahead even if it makes documents expire early. Without it,
 	// such a rebalance fails with [ErrExpiryNotConfirmed].
