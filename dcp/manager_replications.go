@@ -53,8 +53,8 @@ type replicationState struct {
 	// idleSince is when a tick first found that no vbucket needs the replication. It is zero while
 	// the replication is needed.
 	idleSince time.Time
-	// refusing means that we have refused a rollback on the current connections. They are not
-	// closed early when idle, because a caller may yet approve the rollback with
+	// refusing means that we have refused a rollback since the replication was started. It is then
+	// not stopped early when idle, because a caller may yet approve the rollback with
 	// [Manager.RollBack], which fails after a reconnect.
 	refusing bool
 	// held queues the stream operations that arrive while the replication isn't running, and

@@ -33,8 +33,7 @@ type Status struct {
 	// node.
 	Heard map[string]time.Time
 	// StreamRequests counts the manager's attempts to open or reopen a stream, whether or not they
-	// succeeded. If two snapshots have the same count, no copy has been given a new stream in
-	// between.
+	// succeeded. An attempt is counted when it begins, so its stream may open later.
 	StreamRequests uint64
 	// VBucketRequests breaks StreamRequests down by vbucket. A vbucket is left out while an attempt
 	// to open its stream is in progress.

@@ -44,7 +44,7 @@ type RawVBucket struct {
 	// These fields show how far an add or a takeover has got:
 	//
 	//   - Accepted: the producer has accepted the STREAM_REQ.
-	//   - RolledBack: the producer has asked for a rollback.
+	//   - RolledBack: the producer has asked for a rollback, and has accepted no STREAM_REQ since.
 	//   - Answered: the consumer has replied to the ADD_STREAM.
 	//   - Active: the consumer has acknowledged its change to the active state.
 	//   - Requested: the last vbucket state that the producer has told the consumer to enter, as
@@ -94,11 +94,10 @@ func (c *RawConsumer) Tolerated() (staleEnds, lateAnswers, unknownEnds uint64) {
 }
 
 // AppendState appends an encoding of the machine's state to b, so that an exhaustive test can
-// recognise states that it has already visited. The encoding covers everything that affects future
-// behaviour.
+// recognise states that it has already visited.
 //
-// States that behave the same have the same encoding. To that end, times are written relative to
-// now, and opaques and call IDs are replaced with numbers from [RawNames].
+// To help equivalent states get the same encoding, times are written relative to now, and opaques
+// and call IDs are replaced with numbers from [RawNames].
 func (c *RawConsumer) AppendState(b []byte, now time.Time, seen RawTraffic, names RawNames) []byte {
 	w := stateWriter{b: b, now: now, names: names}
 	m := c.machine

@@ -252,8 +252,8 @@ func (o *outlet) begin() stallWatch {
 	return stallWatch{o: o, now: now, waiting: now}
 }
 
-// arm sets the deadline for the next write. The deadline is much shorter than the stall timeout, so
-// that a blocked write returns regularly and [stallWatch.judge] can check for progress.
+// arm sets the deadline for the next write. The deadline is normally much shorter than the stall
+// timeout, so that a blocked write returns regularly and [stallWatch.judge] can check for progress.
 //
 // Setting a deadline is costly, so arm keeps the current one while enough time remains.
 func (w *stallWatch) arm() error {
