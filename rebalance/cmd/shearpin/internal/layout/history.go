@@ -36,8 +36,8 @@ func Arguments(hosts []Host) []string {
 	return Texts(hosts, func(h Host) string { return strings.TrimSuffix(h.Name+"="+h.Address+","+h.Group, ",") })
 }
 
-// Changes holds the lines of a [History] file. Each line has an ID, the time, the operator, and
-// "began:" or "finished:" followed by a command line.
+// Changes holds the lines of a [History] file. A line normally has an ID, the time, the operator,
+// and "began:" or "finished:" followed by a command line.
 type Changes []string
 
 // ParseHistory splits a history into its lines.

@@ -101,8 +101,8 @@ func New(managers int, daemon, bucket string) *Cluster {
 	}
 }
 
-// Private is the subfolder of the operator's folder for the files that stay on the operator's
-// machine. Its name begins with an underscore, so it can't clash with a host's subfolder.
+// Private is the subfolder of the operator's folder for files such as the CAs' keys and
+// cluster.json. Its name begins with an underscore, so it can't clash with a host's subfolder.
 const (
 	Private     = "_private"
 	Description = "cluster.json"

@@ -14,7 +14,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// This file defines the JSON payloads of the server-sent events that update the web page. They are
+// This file posts the JSON payloads of the server-sent events that update the web page. They are
 // only read by the page's own scripts, which always come from the same release.
 
 // failure is sent to the page instead of the usual payload if the data could not be fetched.
@@ -82,10 +82,10 @@ func overviewOf(s client.Status, broken []cluster.ReplicationRecord) overview {
 }
 
 // brokenLinks detects broken replications, so that the page can show them promptly. A replication
-// counts as broken if it has failed, or if it was down in two consecutive polls.
+// that is down counts as broken if it has failed, or if it was down in the previous poll too.
 //
 // The cluster's status reports broken replications too, but only after the next janitor run. That
-// may be a minute away, and during a maintenance window the janitor doesn't run at all.
+// may be a minute away, and during a maintenance window the janitor doesn't run periodically.
 type brokenLinks struct {
 	notUp  map[dcp.Replication]bool
 	broken atomic.Pointer[[]cluster.ReplicationRecord]

@@ -50,7 +50,7 @@ func (c *Cluster) StartEtcd(ctx context.Context, program string, members int) er
 	return c.StartMembers(ctx, c.etcd...)
 }
 
-// StartMembers restarts etcd members with their existing data, and waits until they are ready. It
+// StartMembers starts etcd members with whatever data they have, and waits until they are ready. It
 // starts them concurrently, because a member only becomes ready once a quorum is running.
 func (c *Cluster) StartMembers(ctx context.Context, members ...*Member) error {
 	group, ctx := errgroup.WithContext(ctx)

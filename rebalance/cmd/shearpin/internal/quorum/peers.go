@@ -21,7 +21,7 @@ type peerMember struct {
 	ClientURLs []string `json:"clientURLs"`
 }
 
-// HasRun reports whether an etcd member has ever run at the given URL, according to any of the
+// HasRun reports whether the etcd member with the given URL has ever run, according to any of the
 // given peers. If no peer responds, as in a cluster that has yet to start, the result is false.
 //
 // It asks through etcd's peer port, as a starting member does, because that works without a quorum.

@@ -26,8 +26,8 @@ type Snapshot string
 
 const (
 	// BeforeCommand is the snapshot that a command takes before it edits the operator's folder. If
-	// the command ends without changing any machine, the snapshot is restored, so that the folder
-	// still describes the machines. After a crash, the next command restores it.
+	// the command ends without changing any machine or printing a script, the snapshot is restored,
+	// so that the folder still describes the machines. After a crash, the next command restores it.
 	BeforeCommand Snapshot = "command.tar"
 	// BeforeScripts is the snapshot that "shearpin machines cancel" restores. A command run with
 	// --script edits the folder, but leaves the machines to a script that is run later. This
