@@ -25,10 +25,10 @@
 //
 // # Disk and restart
 //
-// With [Options.Dir] every bucket has a file. Changes are written in the background, vbucket by
-// vbucket, each as a consistent whole: documents, state, topology, failover log, seqnos and
-// snapshot as they were at one moment. The disk lags behind as a fast disk does, or as a slow one
-// with [Node.SetDiskRate]. Seqnos count as persisted once they are on disk.
+// With [Options.Dir] every persistent bucket has a file. Changes are written in the background,
+// vbucket by vbucket, each as a consistent whole: documents, state, topology, failover log, seqnos
+// and snapshot as they were at one moment. The disk lags behind as a fast disk does, or as a slow
+// one with [Node.SetDiskRate]. Seqnos count as persisted once they are on disk.
 //
 // [Node.Kill] takes a node down as if its process had died, and [Node.Stop] shuts it down cleanly;
 // [Node.Restart] brings it back on the same port. Each copy comes back as it was on disk, so after

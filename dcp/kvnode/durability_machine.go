@@ -15,10 +15,10 @@ import (
 // majority of each replication chain has it, and aborts the write if it times out first. Commits
 // happen in seqno order, aborts in any order.
 //
-// Only a write whose client is still waiting can be aborted. A copy may also have older prepares,
-// from before it became active or restarted. The previous active may have committed those and told
-// the clients so. They are therefore never aborted, but are committed again as soon as each chain
-// has a majority for them.
+// An active only aborts writes that it has itself accepted from clients. It may also have older
+// prepares, from before it became active or restarted. The previous active may have committed those
+// and told the clients so. They are therefore never aborted, but are committed again as soon as
+// each chain has a majority for them.
 
 // chain lists the nodes whose copies take part in a durable write, the active first. Empty names
 // are missing members, which still count when the size of the majority is computed.

@@ -30,8 +30,7 @@ const (
 // evicting documents; see [bucket.reclaim].
 type reclaimer struct {
 	// isUrgent makes the next call of [bucket.reclaim] purge and evict, even if neither is due yet.
-	// It is set when a write would take memory use above the high watermark, or when the quota is
-	// lowered.
+	// It is set when a write or a lowered quota would put memory use above the high watermark.
 	isUrgent atomic.Bool
 	// isPurgerOff disables the purging of tombstones. Setting the bucket's purge age parameter to
 	// -1 sets the flag. As in real engines, setting the age to another value doesn't clear the flag

@@ -310,8 +310,8 @@ func (NoAnswer) handleReceived(t *tap, _ *Fault, of *observedFrame) error {
 
 func (NoAnswer) handleSent(t *tap, _ *Fault, of *observedFrame) error { return t.pass(of) }
 
-// sendOnly restricts an action to outgoing frames. The actions that tamper with a frame's bytes
-// embed it.
+// sendOnly restricts an action to outgoing frames. Actions such as [Garbage] and [Truncate] embed
+// it.
 type sendOnly struct{}
 
 func (sendOnly) adapt(m *Match) { m.Direction = Sent }

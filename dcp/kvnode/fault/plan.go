@@ -64,9 +64,9 @@ type Plan struct {
 	// nodes maps each link to the nodes at its two ends.
 	nodes map[link]*ends
 	stale staleEnds
-	// issued records the opaques seen in ADD_STREAMs, so that [UnknownOpaque] can invent one that
-	// no manager has used. A manager's opaque consists of the byte 0xff, a 16-bit number, and
-	// another 0xff. issued is a bit set of those numbers.
+	// issued records the opaques seen in ADD_STREAMs and CLOSE_STREAMs, so that [UnknownOpaque] can
+	// invent one that no manager has used. A manager's opaque consists of the byte 0xff, a 16-bit
+	// number, and another 0xff. issued is a bit set of those numbers.
 	issued [1 << 16 / 64]uint64
 }
 
@@ -169,8 +169,8 @@ func (p *Plan) strike(node string, streamOpaque mcbp.Opaque, requested bool, mad
 	close(p.happened)
 }
 
-// note records the opaque of a manager's ADD_STREAM, so that [Plan.makeUp] never invents the same
-// one. The caller holds mu.
+// note records the opaque of a manager's request, so that [Plan.makeUp] never invents the same one.
+// The caller holds mu.
 func (p *Plan) note(o mcbp.Opaque) {
 	if o[0] == 0xff && o[3] == 0xff {
 		n := int(o[1])<<8 | int(o[2])
@@ -491,8 +491,8 @@ func newStaleEnds() staleEnds {
 	return staleEnds{opaques: map[stream]mcbp.Opaque{}, kept: map[stream]mcbp.Opaque{}, due: map[dueEnd]struct{}{}}
 }
 
-// handleClosed records that the consumer has closed the stream s, so that [staleEnds] delays the
-// stream's STREAM_END.
+// handleClosed records that a CLOSE_STREAM has closed the stream s at the producer, so that
+// [staleEnds] delays the stream's STREAM_END.
 func (e *staleEnds) handleClosed(s stream) {
 	if opaque, ok := e.opaques[s]; ok {
 		e.kept[s] = opaque

@@ -250,10 +250,10 @@ func (s *Script) Accepted(session *kvnode.Session) kvnode.Tap {
 	return t
 }
 
-// strike is called for each frame that matches the rule. It decides whether the fault fires,
-// according to the rule's After, Times and Probability fields. If so, it adds r to the script's
-// list of injected faults, and returns how many times the fault has now fired. Otherwise it returns
-// 0.
+// strike is called when a frame, a connection or a disk access matches the rule. It decides whether
+// the fault fires, according to the rule's After, Times and Probability fields. If so, it adds r to
+// the script's list of injected faults, and returns how many times the fault has now fired.
+// Otherwise it returns 0.
 func (f *Fault) strike(r Strike) int {
 	s := f.script
 	s.mu.Lock()
