@@ -16,8 +16,8 @@ func (c *Cluster) newClientCheck() *clientcheck.Checker {
 }
 
 // clientPorts returns the ports that are advertised to clients, for the background check that new
-// clients can connect. Each port maps to whether it should be checked now, which depends on whether
-// its node is up.
+// clients can connect. Each port maps to whether it should be checked now. A node's port is only
+// checked while the node is up.
 func (c *Cluster) clientPorts() map[clientcheck.Port]bool {
 	ports := map[clientcheck.Port]bool{}
 	// The default management port listens only on the loopback interface, so remote clients can't

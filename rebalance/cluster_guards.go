@@ -80,8 +80,8 @@ func ownerOf(ctx context.Context, config Config) (owner, error) {
 // proveOwner looks for proof that the store belongs to the caller's cluster. Either of these is
 // enough:
 //
-//   - A node in the configuration, or one passed to [Cluster.Reconcile], has the same address as a
-//     member in the store.
+//   - A node in the configuration, or one passed to [Cluster.Reconcile], has the address of a
+//     member that counts as evidence: see [Cluster.hasMemberAt].
 //   - A node passed to Reconcile holds data of the store's buckets.
 //
 // A matching node name is no proof, because many clusters have a "kv-0".
@@ -116,7 +116,8 @@ func (c *Cluster) proveOwner(ctx context.Context, wanted []Node) (result Reconci
 }
 
 // hasMemberAt reports whether one of the given nodes has the same address as a member in the store.
-// That is evidence that the store belongs to the caller's cluster.
+// That is evidence that the store belongs to the caller's cluster. If the store has buckets, a
+// configured member that none of them uses doesn't count.
 func (c *Cluster) hasMemberAt(ctx context.Context, given []Node) (bool, error) {
 	docs, err := c.buckets.List(ctx)
 	if err != nil {

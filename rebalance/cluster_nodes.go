@@ -250,8 +250,8 @@ func (c *Cluster) CancelRebuild(ctx context.Context) error {
 	return c.change(ctx, c.autoFailover.CancelRebuild)
 }
 
-// Incidents returns the last ten automatic failovers, newest first, including those that the
-// manager refused to carry out.
+// Incidents returns up to ten recent automatic failovers and handovers, newest first, including
+// those that the manager refused to carry out.
 func (c *Cluster) Incidents() []cluster.Incident { return deep.Copy(c.autoFailover.Incidents()) }
 
 // SetRollingRestart tells the manager that the caller is restarting all engines, one after another.

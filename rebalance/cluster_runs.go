@@ -134,9 +134,9 @@ const maxMaintenance = 7 * 24 * time.Hour
 //   - retrying failed rebalances;
 //   - compacting files, and comparing copies in the background.
 //
-// So if a node dies or stops during the window, its active vbuckets go offline. Work that has
-// already begun is finished, and replication continues. When the window ends, the suspended work
-// resumes. Calling StartMaintenance during a window sets a new end time.
+// So if a node dies or stops during the window, its active vbuckets go offline. Most work that has
+// already begun is finished, but a handover is aborted. Replication continues. When the window
+// ends, the suspended work resumes. Calling StartMaintenance during a window sets a new end time.
 //
 // Operations that you request explicitly work as usual. A rebalance or failover still makes the
 // repairs that it needs before it starts and after it ends.

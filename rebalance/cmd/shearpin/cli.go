@@ -434,7 +434,7 @@ func interruptible(s streams) (ctx context.Context, done func()) {
 	})
 }
 
-// shutdownTimeout is how long the program may spend cleaning up after a signal. After that it exits
-// anyway, so that it never hangs. It is also the timeout for one-off requests that can't be
-// interrupted by a signal.
+// shutdownTimeout is how long the program may spend cleaning up after a signal; a manager gets
+// extra time. After that it exits anyway, so that it never hangs. It is also the timeout for
+// one-off requests that can't be interrupted by a signal.
 const shutdownTimeout = 20 * time.Second

@@ -51,9 +51,9 @@ func (a *collectionArgs) describe() string {
 }
 
 // collectionOutcome is the result of a command that creates, edits or deletes a scope or
-// collection. The embedded pointer is nil if the command had nothing to change. In that case it is
-// unknown whether all nodes are up to date, because an earlier command's change may still be
-// pending.
+// collection. The embedded pointer is nil if the command only succeeded because of --if-not-exists
+// or --if-exists. In that case it is unknown whether all nodes are up to date, because an earlier
+// command's change may still be pending.
 type collectionOutcome struct{ *cluster.CollectionChange }
 
 func (a *collectionArgs) announce(done string) func(*console.Console, collectionOutcome) {

@@ -53,9 +53,9 @@ func (c *engineCommand) validate() error {
 	return cmp.Or(checkPath("--config", c.Config), checkPath("--former-password-file", c.Former))
 }
 
-// installedAgentFile is where the Shearpin package expects the agent's configuration. It is used if
-// the working directory has no agent.yaml, so that a tool that patches and reboots machines can run
-// "shearpin engine --hand-over" from any directory.
+// installedAgentFile is where the Shearpin package expects the agent's configuration. With
+// --hand-over, it is used if the working directory has no agent.yaml. So a tool that patches and
+// reboots machines can run "shearpin engine --hand-over" from any directory.
 const installedAgentFile = "/etc/shearpin/agent.yaml"
 
 func isMissing(path string) bool {
