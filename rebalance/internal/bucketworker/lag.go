@@ -18,7 +18,7 @@ import (
 // A failover needs that information, but can't get it from an active that is already lost. The
 // manager knows it from its own polls, but may be lost together with the active. So a worker that
 // runs in an agent keeps its own record. It polls the seqnos of the nodes that it replicates from,
-// and reports how long ago each replica last had all of its active's changes.
+// and reports the age of the latest poll that each replica has caught up with.
 
 // lagInterval is the time between two polls, and their timeout.
 const lagInterval = 2 * time.Second

@@ -10,8 +10,8 @@ import (
 // epoch may run. Commands for the same vbucket run in order, and commands for different vbuckets
 // run concurrently. The machine has no goroutine, clock or socket.
 type machine struct {
-	// prepared is the current epoch. Only commands that carry this epoch may change anything. While
-	// it is 0, only reads are allowed.
+	// prepared is the current epoch. A [workercmd.Change] is only accepted if it carries this
+	// epoch. While it is 0, none is accepted.
 	prepared uint64
 	// The field preparing is the next epoch, which begins once the commands of older epochs have
 	// ended. It is 0 if no epoch is being prepared.
@@ -103,7 +103,7 @@ func (m *machine) handleCommandEnd(id int) []effect {
 	return append(m.start(), m.finishPreparing()...)
 }
 
-// suspend makes the worker refuse commands, because the manager that was sending them is gone.
+// suspend makes the worker refuse changes, because the manager that was sending them is gone.
 // Queued commands fail, and so does a [workercmd.Prepare] that is in progress.
 func (m *machine) suspend() (effects []effect) {
 	m.suspended = true
@@ -117,15 +117,15 @@ func (m *machine) suspend() (effects []effect) {
 }
 
 // replace records that the worker's current manager has been replaced, and will not come back.
-// Commands are refused until the next [workercmd.Prepare], even if they carry the current epoch.
+// Changes are refused until the next [workercmd.Prepare], even if they carry the current epoch.
 func (m *machine) replace() { m.suspended, m.replaced = true, true }
 
 // resume is called when the manager of the current epoch is back. Its commands are accepted again,
 // unless it has been replaced meanwhile.
 func (m *machine) resume() { m.suspended = m.replaced }
 
-// prepare handles a manager's request to switch to a new epoch. The caller only gets its reply once
-// all commands of older epochs have ended.
+// prepare handles a manager's request to switch to a new epoch. The request only succeeds once all
+// commands of older epochs have ended.
 func (m *machine) prepare(id int, epoch uint64) []effect {
 	switch {
 	case epoch == 0 || epoch < m.newestEpoch():

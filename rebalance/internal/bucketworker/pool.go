@@ -167,8 +167,8 @@ const stopTimeout = 10 * time.Second
 // to which the node may have acknowledged durable writes to the active.
 //
 // If ctx ends first, Stop returns an error, but the tree is still stopped in the background.
-// Stopping can't be abandoned halfway: its first step permanently bars the replications from
-// acknowledging writes, so they could never work again.
+// Stopping can't be abandoned halfway: it permanently bars the replications from acknowledging
+// writes, so they could never work again.
 func (p *Pool) Stop(ctx context.Context, bucket, node string) (workercmd.Confirmed, error) {
 	var confirmed workercmd.Confirmed
 	var err error

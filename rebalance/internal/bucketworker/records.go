@@ -64,8 +64,8 @@ func (r *Record) read(ctx context.Context, handle Replications, flights bool) {
 		return
 	}
 	for i, link := range r.Status.Links {
-		// Fetch the link's recent events. This fails if the replication is down, but the link's
-		// LastError includes those events in that case.
+		// Fetch the link's recent events. This fails if the replication is down. After a crash, the
+		// link's LastError has those events instead.
 		r.Flights[i], _ = handle.Flight(ctx, link.Producer, link.Conn)
 	}
 }

@@ -64,8 +64,8 @@ type copyResets struct {
 }
 
 // snapshotTracker works out, for each replica, the highest seqno up to which it has received whole
-// DCP snapshots. The engine doesn't report that seqno for data that is only in memory, so the
-// tracker deduces it by comparing successive queries. It is safe for concurrent use.
+// DCP snapshots. While a snapshot is arriving, the engine only reports that seqno for the data on
+// disk, so the tracker deduces it by comparing successive queries. It is safe for concurrent use.
 type snapshotTracker struct {
 	mu     sync.Mutex
 	ended  uint64

@@ -15,10 +15,11 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
-// openStreams opens replication streams at the end of a repair: see [workercmd.OpenStreams].
+// openStreams opens replication streams for a repair or a move: see [workercmd.OpenStreams].
 //
-// A vbucket whose stream has crashed a connection before is quarantined. Its stream is normally
-// only scheduled to open later, and openStreams doesn't wait for it.
+// A vbucket is quarantined if its stream could not be reopened, or is suspected of crashing a
+// connection. Its stream is normally only scheduled to open later, and openStreams doesn't wait for
+// it.
 func (w *worker) openStreams(ctx context.Context, r workercmd.OpenStreams) error {
 	// If rollbacks are allowed, open all streams now, even those that have crashed a connection.
 	// The janitor's decision to allow a rollback could be out of date later.
@@ -41,9 +42,9 @@ func (w *worker) openStreams(ctx context.Context, r workercmd.OpenStreams) error
 	now, quarantined := map[uint16]string{}, map[uint16]string{}
 	for vb, producer := range r.Streams {
 		_, kept := status.KeptApart[vb]
-		// Put off a stream that has crashed a connection, unless it is known to need a rollback. In
-		// that case the janitor must get the [dcp.RollbackRefused] error now, so that it compares
-		// the copies again.
+		// Put off a quarantined stream, unless it is known to need a rollback. In that case the
+		// janitor must get the [dcp.RollbackRefused] error now, so that it compares the copies
+		// again.
 		_, held := status.Held[vb]
 		if kept && !held {
 			quarantined[vb] = producer

@@ -56,7 +56,7 @@ const (
 type facts struct {
 	at time.Time
 	// quota is the bucket's memory quota, as recorded in the store. hasOwnAge means that the user
-	// has set the purge age of tombstones, so we must leave it alone.
+	// has set the purge age of tombstones, or may have, so we must leave it alone.
 	quota     uint64
 	hasOwnAge bool
 	// chains is the bucket's current map. target is the map that a rebalance is moving to, or nil

@@ -117,8 +117,8 @@ func (d *ClusterDocument) AfterRestore() {
 	}
 }
 
-// discarded records that a member's diverged copies of a bucket have been deleted with an
-// operator's permission, so the permission no longer applies to that bucket. See
+// discarded records that a rebalance of a bucket has used up an operator's permission to delete a
+// member's diverged copies, so the permission no longer applies to that bucket. See
 // [ClusterDocument].Discarded.
 type discarded struct {
 	Bucket string `json:"bucket"`

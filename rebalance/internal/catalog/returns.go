@@ -36,13 +36,14 @@ type PendingReturn struct {
 	AwaitsRebuild bool `json:"awaits_rebuild,omitempty"`
 	// Known has the timestamps of the data losses and [cluster.SavedChanges] that were already on
 	// record when the node was failed over. [PendingReturn.Precedes] uses it to tell those apart
-	// from later ones, without comparing clocks.
+	// from later ones, without comparing clocks. A loss is left out if the node may still have its
+	// writes.
 	Known []time.Time `json:"known,omitempty"`
 }
 
 // Precedes reports whether the node was failed over before a data loss or [cluster.SavedChanges].
 // The timestamp only identifies that event, because managers' clocks may differ. An event counts as
-// later if it is missing from p.Known, the list of events on record at the failover.
+// later if it is missing from p.Known.
 func (p PendingReturn) Precedes(at time.Time) bool { return !slices.ContainsFunc(p.Known, at.Equal) }
 
 // pastFailover is an automatic failover or a crash of a node.
