@@ -141,7 +141,7 @@ func (s *Service) confirm(ctx context.Context, a *attempt) (*facts, error) {
 // confirms checks a planned automatic failover against freshly gathered [facts]. It returns an
 // error if the failover is no longer needed or allowed.
 //
-// Details that aren't gathered anew, such as which disks are failing, are copied from the facts on
+// Details that aren't gathered anew, such as which disks count as bad, are copied from the facts on
 // which the failover was planned.
 func (f *facts) confirms(a *attempt) error {
 	f.Unfinished = a.basis.Unfinished

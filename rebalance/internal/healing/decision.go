@@ -67,7 +67,7 @@ type decision struct {
 	// if it prepares for that: see [kind.isForStop].
 	awaitsStop bool
 	// stopsHealing means that any [step] that the manager has started on its own initiative has to
-	// be interrupted: see [kind.isAutomatic].
+	// be interrupted: see [kind.isAutomatic]. Only a [leaveStep] runs to its end.
 	stopsHealing bool
 	// stopsRebalance means that any running rebalance has to be interrupted, even if an operator
 	// has started it.
@@ -156,8 +156,8 @@ func (s *step) String() string {
 }
 
 // offer proposes a step, and reports whether it was chosen as the one to start now. It isn't chosen
-// if a more urgent step has been, or if it has to wait. If the step is for a call of
-// [Service.Reconcile] and isn't chosen, the reply to that call lists it as waiting.
+// if a more urgent step has been, or if it has to wait. If a step that only [Service.Reconcile] can
+// start isn't chosen, Reconcile's reply mentions it.
 func (d *decision) offer(s *step) (isChosen bool) {
 	s.basis = d.facts
 	isReady := d.memory.running[s.kind] == nil && d.obstacle(s) == nil && !d.At.Before(d.memory.retryAt(s))

@@ -15,9 +15,9 @@ import (
 
 // memory holds the past events that [decide] needs in addition to the current [facts].
 //
-// It isn't stored, so a new manager restarts all delays, and retries most failed steps at once. A
-// new manager may also ask an operator to accept a possible loss that its predecessor had ruled
-// out.
+// It isn't stored, so a new manager restarts the delays that are kept here, and retries most failed
+// steps at once. A new manager may also ask an operator to accept a possible loss that its
+// predecessor had ruled out.
 type memory struct {
 	// last has the [facts] from the previous call of [memory.observe]. Before the first call,
 	// last.At is zero.
@@ -66,8 +66,8 @@ func (s *step) subject() subject {
 
 // failure is the retry state of a [step] that has failed.
 //
-// If only some copies or buckets have failed, the step is repeated at once for the rest. The failed
-// ones are retried after a backoff.
+// If an automatic step has only failed for some copies or buckets, it is repeated at once for the
+// rest. The failed ones are retried after a backoff.
 type failure struct {
 	// cause is the error of the latest failed attempt.
 	cause error
@@ -94,8 +94,8 @@ type round struct {
 const maxFailed = 16
 
 // backoff returns how long to wait before retrying a [step] that has failed the given number of
-// times in a row, counting each [round] once. A step is retried until it succeeds. Rebalances are
-// expensive, so the steps that start one have a higher maximum delay.
+// times in a row, counting each [round] once. There is no limit on the number of retries.
+// Rebalances are expensive, so the steps that start one have a higher maximum delay.
 func (k kind) backoff(rounds int) time.Duration {
 	switch {
 	case k.isAutomatic():
