@@ -12,8 +12,8 @@ import (
 //
 // During those seconds, the status must not say that the node's replicas are in sync, or a script
 // would go on to stop the next node. So [Tracker.Safety] counts them as out of sync until a poll
-// shows their streams again. The manager relies on that count too, before it moves actives off a
-// stopping node or back. A failover doesn't, because it makes its own poll.
+// shows their streams again. The manager checks that count too, before it moves actives back to a
+// node that has returned. A failover doesn't, because it makes its own poll.
 
 // interruption tracks the recovery of a node's incoming DCP streams after an event that may have
 // ended them, such as a restart of the node's agent. The zero value means that no recovery is

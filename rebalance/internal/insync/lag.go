@@ -67,8 +67,8 @@ func (t *Tracker) latest(name string) snapshot {
 }
 
 // takeSnapshots saves the polled seqnos of each node that is open to clients, so that replicas can
-// later be checked for lag against them. It also prunes the node's earlier [snapshot] values: it
-// keeps those from the last [maxProofAge], plus the newest one before that.
+// later be checked for lag against them. It also thins out the node's earlier [snapshot] values,
+// and keeps at most one that is older than [maxProofAge].
 func (t *Tracker) takeSnapshots(p *poll) {
 	for name, answer := range p.Answers {
 		if !answer.Admits || p.At.Before(t.latest(name).at) {

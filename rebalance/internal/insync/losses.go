@@ -15,12 +15,12 @@ import (
 
 // This file works out what a failover would lose, and keeps the history of possible losses.
 
-// Lacks returns what a failover of a vbucket may lose, or nil if it can lose nothing. The survivors
-// are the members of the chain that would remain. The caller has to fill in the result's list of
-// vbuckets.
+// Lacks returns what a failover of a vbucket may lose, or nil if the failover is safe. The
+// survivors are the members of the chain that would remain. The caller has to fill in the result's
+// list of vbuckets.
 //
-// A failover loses nothing if at least one survivor is in sync, and every acknowledged durable
-// write is certain to be on a survivor.
+// A failover is safe if at least one survivor is in sync, and every acknowledged durable write is
+// certain to be on a survivor.
 func (t *Tracker) Lacks(vb uint16, chain vbmap.Chain, survivors []string) *cluster.PossibleLoss {
 	others, departed := t.otherVoters(vb, chain, survivors)
 	loss := &cluster.PossibleLoss{}
@@ -64,8 +64,8 @@ func (t *Tracker) otherVoters(vb uint16, chain vbmap.Chain, survivors []string) 
 }
 
 // ReplicasSuffice reports whether a failover of a chain's active can ignore the copies outside the
-// chain. That is so if the replicas lack nothing, or if they may lag but no outside copy can be
-// ahead of them.
+// chain. That is so if the replicas lack nothing, or if they may lag but have every durable write
+// between them.
 func (t *Tracker) ReplicasSuffice(vb uint16, chain vbmap.Chain) bool {
 	others, departed := t.otherVoters(vb, chain, chain.Replicas())
 	// The replicas have every durable write between them if no write can have reached a majority

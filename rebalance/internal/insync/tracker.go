@@ -47,8 +47,8 @@ type facts struct {
 	// [Tracker.Observe] drops such entries.
 	gaps map[Key]Gap
 	// unadmitted maps each restarted active to the seqno that it had on disk at startup. The entry
-	// stays until a repair has compared that seqno with the other copies, which it does before it
-	// admits clients to the active: see unadmitted.go.
+	// normally stays until a repair has compared that seqno with the other copies, which it does
+	// before it admits clients to the active: see unadmitted.go.
 	//
 	// Invariant: the node of each entry also has an entry in the field incarnations.
 	unadmitted map[Key]uint64
