@@ -77,8 +77,8 @@ func (c *hostChange) runOn(read func() (*layout.Cluster, error), s streams) int 
 }
 
 // alter updates the description of an existing cluster if the request retires machines or changes
-// the managers, and reports whether it did. It returns false for a request that only adds nodes or
-// renews certificates, which the caller must handle itself.
+// the managers, and reports whether it did. It normally returns false for a request that only adds
+// nodes or renews certificates, which the caller must then handle itself.
 func (c *hostChange) alter(cluster *layout.Cluster) (changes bool, err error) {
 	if len(cluster.Hosts) == 0 {
 		return false, nil

@@ -95,9 +95,9 @@ func (c *nodesRetireCommand) warnOfUnknownNames(members []rebalance.Member, s st
 	}
 }
 
-// check verifies that the nodes can be retired, without retiring them. If they can't, it keeps
-// trying until c.Timeout has passed, because a node may be about to return, or an automatic
-// failover may be running.
+// check verifies that the first step of retiring the nodes could begin, without taking that step.
+// If it couldn't, check keeps trying until c.Timeout has passed, because a node may be about to
+// return, or an automatic failover may be running.
 func (c *nodesRetireCommand) check(s streams) int {
 	api, err := c.client()
 	if err != nil {

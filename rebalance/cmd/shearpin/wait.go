@@ -154,9 +154,8 @@ func (c *waitCommand) poll(
 	if c.Healthy {
 		missing = append(missing, unhealthy(status.Status)...)
 		for _, f := range trouble.Managers(status.Managers) {
-			// Ignore warnings, such as one manager being down, so that they don't hold up a rolling
-			// upgrade. But if Etcd is empty, the leader hasn't run its checks yet, and the warning
-			// that says so must keep us waiting.
+			// Ignore warnings, such as one manager being down. But if Etcd is empty, the leader
+			// hasn't run its checks yet, and the warning that says so must keep us waiting.
 			if f.Level == trouble.Critical || len(status.Managers.Etcd) == 0 {
 				missing = append(missing, f.Text)
 			}

@@ -8,8 +8,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/page"
 )
 
-// newLive returns the source of live updates for the manager's web page. The result may only be
-// used once this manager has become the leader.
+// newLive returns the source of live updates for the manager's web page. It may only be called once
+// m.cluster is set.
 func (m *Manager) newLive() *page.Live {
 	return page.NewLive(page.Source{
 		Status:       func(ctx context.Context) (client.Status, error) { return m.status(ctx, nil) },
@@ -20,8 +20,8 @@ func (m *Manager) newLive() *page.Live {
 	})
 }
 
-// streamLive streams live updates to the web page in a browser. The stream ends when the manager's
-// tokens are replaced, so that the browser has to authenticate again.
+// streamLive streams live updates to the web page in a browser. A stream over TCP ends when the
+// manager reloads its tokens, so that the browser has to authenticate again.
 func (m *Manager) streamLive(w http.ResponseWriter, r *http.Request) {
 	c := callerOf(r.Context())
 	m.live.Stream(w, r, page.Viewer{

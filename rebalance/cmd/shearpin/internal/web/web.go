@@ -95,8 +95,8 @@ type Callers struct {
 	OwnPage bool
 }
 
-// Check refuses requests that a web page could make a browser on this machine send. With the error,
-// it returns the HTTP status to respond with.
+// Check guards against requests that another site's page could make a browser on this machine send.
+// With the error, it returns the HTTP status to respond with.
 //
 // It checks the Host and Origin headers, which give away a page that has pointed its own domain
 // name at this machine. It also requires request bodies to be JSON, which another site can't send
