@@ -285,7 +285,7 @@ func (f *facts) isOnMachineOf(name string, hosts ...string) bool {
 // isConfirmed reports whether the [facts] are recent enough to declare it safe to stop n. Two
 // things must have happened since [stopProgress.changedAt]:
 //
-//   - A new [survey] has begun.
+//   - A new [survey] has begun and finished.
 //   - Every other node has been heard from. Being up isn't enough, because an unresponsive node
 //     counts as up for a few seconds.
 func (f *facts) isConfirmed(n node, progress *stopProgress) bool {
@@ -297,8 +297,8 @@ func (f *facts) isConfirmed(n node, progress *stopProgress) bool {
 // sendVerdict queues a [release], the final answer to a node's request to stop its engine.
 //
 // If [node.needsVerdict] is true, it first checks that stopping is safe, and puts any objection
-// into the answer. If the [facts] are too old to be sure, it postpones the answer until the request
-// is about to time out.
+// into the answer. While the [facts] are too old to be sure, it postpones the answer, unless the
+// request is about to time out.
 func (d *decision) sendVerdict(r release) {
 	n, progress := r.node, d.memory.stops[r.node.Name]
 	var why error

@@ -51,7 +51,7 @@ func (f *facts) refusesRebuild() string {
 // wantsRebuild reports whether missing replicas should be built now on the buckets' remaining
 // nodes. There are two reasons to do so:
 //
-//   - An automatic failover has scheduled a rebuild, and the configured delay has passed.
+//   - A failover or a repair has scheduled a rebuild, and its delay has passed.
 //   - [Service.Reconcile] is running. It first waits to learn whether a full rebalance is needed,
 //     since that would restore the replicas anyway.
 func (d *decision) wantsRebuild() bool {

@@ -29,7 +29,7 @@ const (
 	// slowestBoot limits how long a stopping node waits for another machine to come back from a
 	// planned reboot, so that the two aren't down together. It counts from when that machine handed
 	// over its vbuckets. The node stops waiting sooner if its own deadline is less than [ampleTime]
-	// away.
+	// away. Neither limit applies to a node that asks for permission to stop.
 	slowestBoot = 15 * time.Minute
 	// givenUpExpiry is how long the leader still expects an engine to stop after its request to
 	// stop was refused or abandoned, in case someone stops the engine anyway.

@@ -47,8 +47,8 @@ type machine struct {
 	// since has the start of each suspect node's downtime, which is usually when the node last
 	// worked.
 	since map[string]time.Time
-	// down names the members that hold copies and are confirmed down, but haven't been failed over.
-	// Each of them is a key of the since map.
+	// down names the members that are confirmed down, but haven't been failed over. It only lists
+	// those that hold copies or are being added back. Each of them is a key of the since map.
 	down []string
 	// changed is when the set of down nodes last changed.
 	changed time.Time

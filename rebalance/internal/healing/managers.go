@@ -29,7 +29,7 @@ type ManagerProblem struct {
 
 // Problems lists the managers that are missing, or unfit to lead. If the managers' URLs are known
 // (m.Listed), a standby at any other URL is ignored, so it can't make up for a missing manager. The
-// cluster's status counts managers in the same way.
+// cluster's status doesn't count such a standby either.
 func (m Managers) Problems() (problems []ManagerProblem) {
 	isStray := func(s store.Standby) bool {
 		return s.URL != "" && len(m.Listed) > 0 && !slices.Contains(m.Listed, s.URL)
