@@ -132,9 +132,9 @@ func decide(f facts, edit Edit) (plan, error) {
 // to replace [maxEntries] collections.
 const maxMissed = 2*maxEntries + 100
 
-// decideChange is like [decide], but for a change that a user has requested. While the servers
-// disagree about the manifest, it refuses changes that could add to the disagreement. Drops are
-// still allowed.
+// decideChange is like [decide], but for a change that a user has requested. During a [Conflict],
+// or while a server refuses the manifest, it refuses changes that could add to the disagreement.
+// Drops are still allowed.
 func decideChange(f facts, edit Edit) (plan, error) {
 	p, err := decide(f, edit)
 	conflict := cmp.Or(f.record.Conflict, p.record.Conflict)
@@ -274,8 +274,8 @@ func (f facts) writesAfterRestart() (writes []Write) {
 	return writes
 }
 
-// writes returns a [Write] for each node that doesn't have m yet. If an engine could refuse to go
-// straight from its current manifest to m, the Write includes an intermediate manifest.
+// writes returns a [Write] for each node that doesn't have m yet. A Write includes an intermediate
+// manifest if that can keep the engine from refusing m.
 func (f facts) writes(m Manifest) (writes []Write) {
 	for i, n := range slices.Concat(f.servers, f.joining) {
 		if n.Manifest.Equal(m) {

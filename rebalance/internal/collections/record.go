@@ -61,8 +61,8 @@ type Record struct {
 type change struct {
 	// uid is the uid that the stored manifest got when this change was made.
 	uid uint64
-	// created is the uid of the first stored manifest that contained the scope or collection. It is
-	// 0 if the creation is known to have reached all servers.
+	// created is the uid of the first stored manifest that contained the scope or collection. A
+	// value of 0 means that the creation is known to have reached all servers.
 	//
 	// Invariant: created <= uid.
 	created uint64
@@ -84,8 +84,8 @@ func (r Record) hasChanged(k Key) bool { return r.changed[k].uid > 0 }
 // r.changed.
 //
 // The second argument lists the scopes and collections that were changed through the manager. They
-// are added even if neither manifest has them. All other differences are attributed to a
-// [directWrite].
+// are added even if neither manifest has them. Any other difference is attributed to a
+// [directWrite], unless r.changed already lists the manager's change of that entry.
 func (r *Record) replace(m Manifest, requested []Key, direct uidRange) {
 	changed := map[Key]change{}
 	maps.Copy(changed, r.changed)
