@@ -12,7 +12,7 @@ import (
 )
 
 // A replica only counts as in sync if a poll of the last few seconds has shown that it keeps up.
-// The janitor's polls aren't regular enough for that: the janitor doesn't run during a rebalance or
+// The janitor's polls aren't regular enough for that: its periodic runs pause during a rebalance or
 // a maintenance window, and may wait a long time for an unresponsive node. So the copies are also
 // polled at a fixed interval. This file evaluates those polls, and summarises them for the
 // cluster's status.
@@ -63,7 +63,7 @@ type watchedActive struct {
 //   - asked lists the nodes that were polled.
 //   - latest is the map after the poll. Vbuckets whose chains changed meanwhile are skipped.
 //   - stale says that the tracker's stored state changed during the poll. The replies may then be
-//     outdated, and are only used as signs that the nodes are alive.
+//     outdated, so no [Gap] is added or removed.
 func (t *Tracker) Watch(in Poll, asked []string, latest vbmap.Map, stale bool) {
 	p := &poll{Poll: in}
 	t.watched.at, t.watched.missed = p.At, lists.Keep(asked, func(node string) bool { return !p.hasAnswered(node) })
