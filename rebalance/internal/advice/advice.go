@@ -90,7 +90,7 @@ func NodesDownWatched(nodes []string) Advice {
 	}
 }
 
-// Refused returns the advice for nodes that were not failed over automatically because a failover
+// Refused returns the advice for nodes whose automatic failover was refused, for example because it
 // might lose data.
 func Refused(nodes []string) Advice {
 	return Advice{"Start " + And(nodes) + ". If you can't, find out what a failover would lose", failover(nodes) + " --check"}

@@ -27,9 +27,9 @@ import (
 // streams the target's recent changes over DCP, both before and after it writes, and checks that
 // each is an expiration or was written by a catch-up.
 //
-// A checkpoint file in the backup folder records how far the target has been checked. It only saves
-// time. Without a usable checkpoint, the catch-up compares the whole target with the backups, and
-// requires it to equal one of them.
+// A checkpoint file in the backup folder records how far the target has been checked. It saves
+// time, and lets an interrupted catch-up continue. Without a usable checkpoint, the catch-up
+// compares the whole target with the backups, and requires it to equal one of them.
 
 // catchUp is a catch-up in progress.
 type catchUp struct {
@@ -131,8 +131,8 @@ func (c *catchUp) choose(from Source) error {
 }
 
 // plan works out what the catch-up has to do, without changing the target bucket. It finds out
-// which backup the bucket equals, and verifies the files of the backups after that one. It returns
-// the collections and scopes that must be dropped from the bucket.
+// which backup was last fully restored, and verifies the files of the backups after that one. It
+// returns the collections and scopes that must be dropped from the bucket.
 func (c *catchUp) plan(ctx context.Context) (drops []string, err error) {
 	resumed, err := c.resume(ctx)
 	if err == nil && !resumed {

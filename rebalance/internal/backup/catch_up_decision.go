@@ -150,8 +150,8 @@ const (
 	// wholeBucket compares all documents in a bucket with all documents in a backup.
 	wholeBucket comparison = iota
 	// allWritten and someWritten check that a bucket's changes since the [checkpoint] are the ones
-	// that a [catchUp] should write. With allWritten, none may be missing. With someWritten, some
-	// may be, as after an interrupted restore.
+	// that a [catchUp] should write. With allWritten, no live document may be missing. With
+	// someWritten, some may be, as after an interrupted restore.
 	allWritten
 	someWritten
 )

@@ -25,6 +25,9 @@ const DivergedConnection = "shearpin:diverged:"
 // SaveDiverged saves the changes that a node's copies have and their actives lack. It writes them
 // as a single backup, in a new folder inside the given parent folder, and returns once they are on
 // disk. If the parent is "", it saves nothing, and the result says that no folder is configured.
+//
+// If what.Prune lists any copies, it deletes their unreadable documents instead: see
+// [pruneAndSave].
 func SaveDiverged(ctx context.Context, node kv.Endpoint, parent string, what workercmd.Save) (saved workercmd.Saved, err error) {
 	if len(what.Prune) > 0 {
 		return pruneAndSave(ctx, node, parent, what)
