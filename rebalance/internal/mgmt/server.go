@@ -235,8 +235,8 @@ func (s *Server) withAdmission(answer func(ctx context.Context, w http.ResponseW
 	}
 }
 
-// finder is a function that returns a JSON description of a bucket. If the bucket's name is empty,
-// it describes the cluster's nodes instead.
+// finder is a function that returns the JSON body of a response. The bucket's name is empty if the
+// request names no bucket.
 type finder func(ctx context.Context, bucket string) ([]byte, error)
 
 // answer calls the given [finder], and sends its result, or its error, as the HTTP response.

@@ -27,7 +27,7 @@ type Source interface {
 // Engine is a node and the statistics that it reports.
 type Engine struct {
 	Addr string
-	// Name, IsDown and IsFailedOver are only set if [Source.Engines] was asked for all nodes,
+	// Name, IsDown and IsFailedOver need only be set if [Source.Engines] was asked for all nodes,
 	// rather than for the nodes of one bucket.
 	Name                 string
 	IsDown, IsFailedOver bool

@@ -516,8 +516,8 @@ func (m *Machine) Abort() ([]Effect, bool) {
 	}
 	m.aborted, m.abortedAt = true, m.step()
 	m.steps, m.at = steps, -1
-	// There is no need to wait for the move's outstanding commands. Workers run commands in order,
-	// so those commands complete before the ones that undo them.
+	// There is no need to wait for the move's outstanding commands. A worker runs the changes to a
+	// vbucket in order, so those changes complete before the ones that undo them.
 	return m.advance(), true
 }
 

@@ -6,7 +6,7 @@ import "slices"
 // see "Parked moves" in the package documentation.
 
 const (
-	// mostParked is how many moves [Mover.AwaitsDisk] may set aside until their copies are on disk.
+	// mostParked is the number of parked moves at which no new move starts: see [Mover.AwaitsDisk].
 	// It bounds the work that must finish before a rebalance can pause, and that the janitor must
 	// undo after a failure.
 	mostParked = 512

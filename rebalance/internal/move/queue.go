@@ -16,12 +16,12 @@ import (
 // another. After a node has been added back, hundreds of replicas may be ahead of the move. So as
 // long as those replicas advance, the move counts as making progress too.
 //
-// Only changes that already existed when the move began to wait are counted. Otherwise the
+// Only changes that already existed when the move's step first stalled are counted. Otherwise the
 // replication of new client writes would look like progress, and would hide a hang for ever.
 
 // queue is the replication backlog that may be ahead of a move on one consumer. It consists of the
 // changes, in all vbuckets, that the move's producer had but the consumer hadn't persisted when the
-// move began to wait.
+// move's step first stalled.
 type queue struct {
 	// ends maps each vbucket to the last seqno in the backlog.
 	ends  map[uint16]uint64
