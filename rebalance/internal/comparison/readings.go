@@ -24,9 +24,9 @@ import (
 // verify explains why that is enough.
 
 const (
-	// documentRounds is how many times in a row a difference or a read error must be seen before it
-	// is reported. Most early differences are writes that are still on their way, so the replica
-	// has to catch up with its active before the last comparison.
+	// documentRounds is how many times in a row copies must differ, or a copy must be unreadable,
+	// before that is reported. Most early differences are writes that are still on their way, so
+	// the replica has to catch up with its active before the last comparison.
 	documentRounds = 3
 	// rereadInterval is the pause before a copy that seems unreadable is read again.
 	rereadInterval = 250 * time.Millisecond

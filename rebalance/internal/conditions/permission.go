@@ -56,7 +56,7 @@ func Obstacles(s cluster.Status, c Caller) []cluster.Unmet {
 }
 
 // excuse returns a bucket's status without the problems that shouldn't delay the shutdown of
-// c.Node. Those are the node's own problems, and problems that waiting wouldn't cure.
+// c.Node, such as the node's own problems, and those that a handover causes.
 func (c Caller) excuse(s cluster.Status, b cluster.BucketStatus) cluster.BucketStatus {
 	isOnlyOwn := func(p cluster.HealthProblem) bool { return slices.Equal(p.Nodes, []string{c.Node}) }
 	b.Problems, b.ProblemDetails = nil, slices.DeleteFunc(slices.Clone(ProblemsOf(b)), isOnlyOwn)

@@ -95,8 +95,9 @@ type effect int
 const (
 	reads effect = iota
 	changes
-	// replacesBucket is for commands that create, empty or delete a whole bucket. They run one at a
-	// time, so that a new command can't overlap with one whose sender has given up waiting.
+	// replacesBucket is for commands that create, empty or delete a whole bucket. For each bucket,
+	// they run one at a time, so that a new command can't overlap with one whose sender has given
+	// up waiting.
 	replacesBucket
 )
 

@@ -6,8 +6,8 @@
 // replicas of its actives get up to 2 s to catch up. If the manager exits in the middle of a
 // failover, the next manager completes it, provided that this is still safe.
 //
-// A failover skips a vbucket if another of the vbucket's nodes dies meanwhile. It also skips a
-// vbucket if a node that was added back still has a diverged copy of it.
+// A failover may skip a vbucket if another of the vbucket's nodes dies meanwhile, or if a node that
+// was added back still has a diverged copy of it.
 //
 // # Replicas that look fine but don't count
 //

@@ -163,7 +163,7 @@ func (f Finding) Outside(chain vbmap.Chain) []string {
 
 // Shielded returns the chain with one replica removed if the active may expire documents too early.
 // An active's expirations are replicated, so only a copy outside the chain keeps those documents.
-// The janitor uses it after promoting a copy that may be faulty.
+// The janitor uses it when it promotes a copy that may be faulty.
 //
 // The removed replica differs from the active, and satisfies [Finding.Protects]. No replica is
 // removed if [Finding.Outside] already lists a copy.
