@@ -7,8 +7,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cluster"
 )
 
-// probes has a [probe] for each node whose outage still needs confirming, because its agent is
-// unresponsive. A probe asks other agents whether they can reach the node's engine.
+// probes has a [probe] for each node whose agent is unresponsive, unless enough nodes replicate
+// from it to confirm an outage. A probe asks other agents whether they can reach the node's engine.
 type probes map[string]*probe
 
 // probe tracks the attempts of other agents to reach a node's engine.

@@ -124,7 +124,8 @@ func allowForFailover(status *cluster.Status, docs []store.BucketDoc, healthOf f
 
 // evadesFailover reports whether automatic failover, with the given delay, can't be relied on to
 // handle a node that is down. That is so in two cases:
-//   - The node is flapping, so its downtime restarts from zero each time it comes back.
+//   - The node is flapping but isn't in a crash loop, so its downtime restarts from zero each time
+//     it comes back.
 //   - The engine has been in a crash loop for longer than the delay. It should have been failed
 //     over by now, so something is preventing that.
 func evadesFailover(n health.Node, after time.Duration) bool {

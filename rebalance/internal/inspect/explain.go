@@ -78,7 +78,8 @@ func (in *Inspector) Explain(ctx context.Context, bucket string, vb uint16) (*cl
 }
 
 // ask fetches the state of a node's copy of a vbucket, and of the DCP stream that feeds the copy.
-// It uses a separate connection to the node, so that it doesn't queue behind other requests.
+// It reads the copy's state on a separate connection, so that it doesn't queue behind other
+// requests.
 func (in *Inspector) ask(ctx context.Context, bucket, node string, vb uint16) (cluster.ExplainedCopy, error) {
 	explainedCopy := cluster.ExplainedCopy{Node: node}
 	output, err := enginecmd.Ask(ctx, in.Engines, explainTimeout, node, bucket, enginecmd.ReadCopy{VB: vb})

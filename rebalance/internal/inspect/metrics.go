@@ -12,7 +12,7 @@ import (
 )
 
 // Counters are updated as the cluster's events are published, whereas gauges are computed when the
-// metrics are scraped. Labels are bucket names or fixed words, never vbuckets.
+// metrics are scraped. No label names a vbucket.
 
 // gaugeDescs describes all gauges. [newDesc] fills it while the package is initialised.
 var gaugeDescs []*prometheus.Desc
@@ -228,8 +228,8 @@ func collectBackup(out chan<- prometheus.Metric, bucket string, status cluster.B
 	gauge(out, backupFailedDesc, oneIf(status.Error != ""), bucket)
 }
 
-// Descriptions of the nodes' metrics. A node's series are exported for as long as the node is a
-// member, because a firing alert would look resolved if its series disappeared.
+// Descriptions of the nodes' metrics. They also cover members that are down or failed over, because
+// a firing alert would look resolved if its series disappeared.
 var (
 	nodeUpDesc = newDesc("shearpin_node_up",
 		"Whether the node is up. It is missing until the manager knows.", "node")

@@ -52,9 +52,10 @@ type Gap struct {
 	//
 	// Invariant: Undecided is only set together with Forgot.
 	Undecided bool
-	// Excluded means that the replica is proved to be out of its active's topology, so no durable
-	// write depends on it. A failover can therefore go ahead without hearing from this replica, but
-	// may lose plain writes that no other copy has.
+	// Excluded means that no durable write depends on the replica. Either it is proved to be out of
+	// its active's topology, or [Tracker.Dismiss] has found its confirmed writes on another copy. A
+	// failover can therefore go ahead without hearing from this replica, but may lose plain writes
+	// that no other copy has.
 	//
 	// Invariant: Excluded is cleared in the store before a topology that names the replica is sent.
 	Excluded bool
@@ -119,8 +120,9 @@ type Poll struct {
 	// nodes receive traffic from their engines.
 	Heard []string
 	// Newest has the time of the newest change in the data files of each restarted node that
-	// [Tracker.Suspects] has named. A zero time means that the files have been replaced. A node has
-	// no entry if the time couldn't be read.
+	// [Tracker.Suspects] has named. A zero time means that the files may lack changes of any age,
+	// for example because they have been replaced. A node has no entry if the time couldn't be
+	// read.
 	Newest map[string]time.Time
 }
 
