@@ -382,9 +382,9 @@ func (r *restoration) confirm(ctx context.Context, progress Progress) error {
 	return nil
 }
 
-// observe asks every copy of the given vbuckets, once, whether it has stored the restore's writes.
-// It returns the receipts of the vbuckets for which some copy hasn't confirmed that yet. The error
-// describes one of those copies.
+// observe asks the copies of the given vbuckets, at most once each, whether they have stored the
+// restore's writes. It returns the receipts of the vbuckets for which some copy hasn't confirmed
+// that yet. The error describes one of those copies.
 func (r *restoration) observe(ctx context.Context, m *route.Map, open []*receipt) (_ []*receipt, reason error) {
 	behind := map[*receipt]bool{}
 	for position := range maxChain {

@@ -57,8 +57,8 @@ func (c change) asDeletion() change {
 // expirySlack allows for the difference between this machine's clock and the nodes'.
 const expirySlack = time.Minute
 
-// exceeds reports whether the document would live for more than maxTTL seconds from now. It returns
-// false if maxTTL is 0.
+// exceeds reports whether the document would live for more than maxTTL seconds from now, plus
+// [expirySlack]. It returns false if maxTTL is 0.
 func (c change) exceeds(maxTTL int64, now time.Time) bool {
 	return maxTTL > 0 && !c.deleted && (c.expiry == 0 || int64(c.expiry) > now.Add(expirySlack).Unix()+maxTTL)
 }

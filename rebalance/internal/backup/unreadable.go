@@ -13,11 +13,11 @@ import (
 
 // This file finds the unreadable documents in a copy of a vbucket.
 //
-// An engine ends a DCP stream when it hits a document that it can't read, but doesn't say which
-// one. The last change received is no clue either, because the engine discards the changes that it
-// had read but not yet sent. However, a stream fails if and only if an unreadable document comes
-// after its start seqno. So a binary search over the start seqno finds the last unreadable
-// document.
+// Since 7.6.4, an engine ends a DCP stream when it hits a document that it can't read, but doesn't
+// say which one. The last change received is no clue either, because the engine discards the
+// changes that it had read but not yet sent. However, a stream fails if and only if an unreadable
+// document comes after its start seqno. So a binary search over the start seqno finds the last
+// unreadable document.
 
 // fails streams a copy from just after the given seqno up to t.To, and reports whether the stream
 // fails because of an unreadable document.

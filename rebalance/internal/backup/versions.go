@@ -60,8 +60,8 @@ func finalVersions(replay func(each func(mcbp.Frame) error) error, count, inMemo
 
 const (
 	// recordSize and blockSize describe the temporary file of [inParts]. A record is the hash of a
-	// key, followed by the change's position in the input. Records are written in blocks, each of
-	// which belongs to a single partition.
+	// key, followed by a number, such as the change's position in the input. Records are written in
+	// blocks, each of which belongs to a single partition.
 	recordSize = len(keyHash{}) + 8
 	blockSize  = 512 * recordSize
 )

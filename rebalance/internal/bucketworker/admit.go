@@ -9,15 +9,15 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
-// This file keeps commands from reaching an engine that has restarted without the sender's
+// This file keeps some commands from reaching an engine that has restarted without the sender's
 // knowledge. A restart reverts the engine's copies to their state on disk, so a copy may lack
 // writes, or an outdated copy may be active again.
 //
-// There are two checks:
-//   - [worker.repairConnector] refuses a janitor's command if the bucket's incarnation ID has
-//     changed.
-//   - [worker.moveConnector] refuses a command of a vbucket move if client traffic is disabled, as
-//     it is from a restart until the janitor has examined the copies.
+// There are two main checks:
+//   - [worker.repairConnector] fails if the bucket's incarnation ID has changed. The janitor's
+//     repairs use it.
+//   - [worker.moveConnector] fails if client traffic is disabled, as it is from a restart until the
+//     janitor has examined the copies. Vbucket moves use it.
 
 // connector returns the engine connection to use for one command. The connection doesn't reconnect
 // if it breaks, so the command can't reach an engine that has restarted in the meantime.
@@ -31,9 +31,10 @@ func (w *worker) repairConnector(t workercmd.Token) connector {
 	}
 }
 
-// moveConnector is the [connector] for the commands of a vbucket move. It fails if the bucket
-// doesn't accept client traffic, which means that the engine has restarted. It returns the same
-// error that the rebalancer reports for a restart, because either of the two may notice it first.
+// moveConnector is the [connector] with which a vbucket move sets a copy's state, deletes the copy,
+// or reads its seqnos. It fails if the bucket doesn't accept client traffic, which means that the
+// engine has restarted. It returns the same error that the rebalancer reports for a restart,
+// because either of the two may notice it first.
 func (w *worker) moveConnector(ctx context.Context) (engineconn.KV, error) {
 	node, _, err := w.nodes.main.Pin(ctx)
 	if err != nil {

@@ -36,9 +36,9 @@ const (
 	demoteInterval = 200 * time.Millisecond
 )
 
-// Demote sets the given vbuckets to the dead state on a node, after other nodes have taken them
-// over. It first stops the bucket's supervision tree for that node, and all streams into the node,
-// because a takeover still in progress could make a copy active again.
+// Demote sets a node's active copies of the given vbuckets to the dead state, after other nodes
+// have taken them over. It first stops the bucket's supervision tree for that node, and all streams
+// into the node, because a takeover still in progress could make a copy active again.
 //
 // If the node doesn't answer within the given duration, Demote returns, but keeps trying in the
 // background. These attempts stop when Demote is called again, the supervision tree is started
