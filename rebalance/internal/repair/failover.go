@@ -139,8 +139,8 @@ type failover struct {
 	// silent lists the failed-over nodes that don't respond. The failover doesn't try to demote
 	// their actives.
 	//
-	// slow lists the failed-over nodes that have been slow to respond. [failover.quiesce] skips
-	// them: see [failover.findSlow].
+	// slow lists the failed-over nodes that have been slow to respond, but only if a survivor has
+	// been slow too. [failover.quiesce] skips them: see [failover.findSlow].
 	silent, slow []string
 	// responsive are the survivors that have answered the poll.
 	responsive []string
@@ -364,7 +364,7 @@ func (f *failover) addToResult(d FailoverDecision) {
 
 // demote sets the old actives on the failed-over nodes to dead. It runs after all streams from
 // these nodes have ended, and before the replacements are promoted. It skips unresponsive nodes,
-// and doesn't wait for slow ones. The janitor demotes their copies later.
+// and only waits briefly for the others. The janitor later demotes any copies that it has missed.
 //
 // If the demotion fails, the node may still have its old actives. So if the failover has blocked
 // writes on that node, it leaves them blocked when it ends.

@@ -25,10 +25,10 @@ import (
 // simply stopped, they would have stayed in the chains, and could have saved the data after a
 // second fault, such as a crash of a new active.
 //
-// Three rules make a handover as safe as a simple stop:
-//   - Before the node leaves, the new actives persist every write that the node has: see
-//     [failover.awaitDisks]. If the node has asked for permission to stop, it also has to wait
-//     until all other copies have persisted those writes: see [Repairer.AwaitPersisted].
+// Three rules make up for that:
+//   - Before the node leaves, the actives get a short time to persist every write that the node
+//     has: see [failover.awaitDisks]. If the node has asked for permission to stop, it also has to
+//     wait until all other copies have persisted those writes: see [Repairer.AwaitPersisted].
 //   - If a vbucket's remaining copies vanish, it isn't recreated empty. It waits for the node to
 //     return with its old copy: see [view.decideWithoutData].
 //   - If an active loses writes that the node's old copy still has, that copy isn't discarded when

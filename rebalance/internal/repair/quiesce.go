@@ -84,7 +84,7 @@ func (f *failover) admit(ctx context.Context) {
 
 // countUnreplicated measures how much a node still has to replicate after its writes were blocked.
 // It is given the node's own copies, and the copies that the other servers have reported. For each
-// of the node's actives, it adds up:
+// of the node's actives that still streams to a replica, it adds up:
 //   - The changes that no replica has received yet. Replicas without a stream from the node are
 //     ignored, because they will get nothing more.
 //   - One, if a durable write is neither committed nor aborted. If persists is false, the node
