@@ -26,7 +26,8 @@ type Limits struct {
 	// If you leave it at 0, the rebalance package allows more in two cases:
 	//
 	//   - If the vbuckets turn out to be nearly empty, it runs up to 32 backfills at a time.
-	//   - If the moves only reorder chains, and so copy no data, it runs up to 6 on each node.
+	//   - If the moves only reorder chains, and so copy no data, it runs up to 6 on each node, or
+	//     more if a node is about to stop.
 	BackfillsPerNode int
 	// MovesPerNode is the most moves in flight that may have the same node as their old or new
 	// active. The default is 64 for a [Schedule] on its own. It is 512 in the rebalance package,

@@ -100,7 +100,7 @@ const (
 //
 // The pause grows with the number of vbuckets. If several managers share the store, each write
 // loads several machines. The pause is then extended to four times the duration of the write, up to
-// maxSharedPause, so that the store is busy for at most a fifth of the time.
+// maxSharedPause, so that the store is normally busy for at most a fifth of the time.
 func (b *Buckets) pauseAfter(write time.Duration, vbuckets int) time.Duration {
 	rest := time.Duration(vbuckets) * pausePerVBucket
 	if _, shared := b.store.(Leased); shared {

@@ -13,7 +13,7 @@ type Document struct {
 	Seqno   uint64
 
 	// CAS is the document's CAS, and Rev is its revision number. [Compare] ignores Rev, which is
-	// only filled in for managers that run earlier releases.
+	// only there for the sake of managers that run earlier releases.
 	//
 	// Rev can't be compared because it can differ between healthy copies: preparing a durable
 	// delete raises it in the active's memory, and it stays raised if the delete is aborted.
@@ -60,8 +60,9 @@ type Documents struct {
 //   - Call Compare again on new streams, with the first result as the last argument. It now returns
 //     only the differences that both calls have found, and those are real.
 //
-// A tombstone that only one copy has doesn't count as a difference. Each copy purges tombstones on
-// its own schedule, and a new copy may not know what was purged before it was built.
+// A tombstone doesn't count as a difference if the other copy has no entry for that key. Each copy
+// purges tombstones on its own schedule, and a new copy may not know what was purged before it was
+// built.
 func Compare(active, replica Documents, expiries Expiries, earlier *Result) (result Result, err error) {
 	nextActive, stopActive := iter.Pull2(active.All)
 	defer stopActive()

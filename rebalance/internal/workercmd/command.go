@@ -352,11 +352,11 @@ type Copies struct {
 	Streams map[uint16]string `json:"streams"`
 	Wanted  map[uint16]string `json:"wanted"`
 	// Heard maps each producer to the time since this node last received anything from it over a
-	// replication. The times are rounded to whole minutes, so that an unchanged node gives
+	// replication. The times are rounded up to whole minutes, so that an unchanged node gives
 	// identical replies to successive queries.
 	Heard map[string]time.Duration `json:"heard,omitempty"`
 	// Silent lists the producers that have sent this node nothing for longer than is normal for a
-	// healthy replication. It maps each to the length of that silence, in whole seconds.
+	// healthy replication. It maps each to the length of that silence.
 	Silent map[string]time.Duration `json:"silent,omitempty"`
 	// Admits means that client traffic is enabled for the bucket on this node: see [EnableTraffic].
 	Admits bool `json:"admits"`

@@ -9,9 +9,9 @@ type Save struct {
 	UUID     string `json:"uuid"`
 	VBuckets int    `json:"vbuckets"`
 	Tails    []Tail `json:"tails,omitempty"`
-	// Prune asks the command to delete damaged documents too. It lists active copies, from which
-	// the command deletes every document that the engine can't read from disk. Agents before
-	// release 1.0 ignore this field.
+	// Prune asks the command to delete damaged documents instead of saving Tails. It lists active
+	// copies, from which the command deletes every document that the engine can't read from disk.
+	// Agents before release 1.0 ignore this field.
 	Prune []Tail `json:"prune,omitempty"`
 }
 
