@@ -75,7 +75,7 @@ type Publisher struct {
 	// collectionsLocks has the [CollectionsLock] of each bucket.
 	collectionsLocks enginecmd.KeyedLock
 	// conflicts maps a bucket's name to the *[collections.Conflict] that was last saved for it, if
-	// any. [Publisher.NewConflict] reads it.
+	// any. [Publisher.NewConflict] reads that entry, and [Publisher.SettleSoon] clears it.
 	conflicts sync.Map
 }
 
@@ -145,8 +145,7 @@ func (p *Publisher) Config(ctx context.Context, bucket string) ([]byte, error) {
 	return ready.config, err
 }
 
-// deliver sends a node either a bucket's map or the list of nodes. It sends nothing to a node that
-// belongs to another cluster, and never replaces a newer configuration.
+// deliver sends a node either a bucket's map or the list of nodes, unless the [Guard] forbids that.
 func (p *Publisher) deliver(ctx context.Context, to target, guest bool, ready config) error {
 	generation := int64(p.Generation())
 	if to.bucket != NodeList {

@@ -23,8 +23,8 @@ import (
 )
 
 // bucketWork holds the state for preparing one bucket for its moves, and for finishing it
-// afterwards. Its methods may block, so the rebalancer calls them in a background goroutine. They
-// return early if their context ends.
+// afterwards. Most of its methods may block, so the rebalancer calls those in a background
+// goroutine. They return early if their context ends.
 type bucketWork struct {
 	*Parts
 	order Order
@@ -189,8 +189,8 @@ func (w *bucketWork) join(ctx context.Context) error {
 	return w.Janitor.Join(ctx, w.name, joining, w.order.readmits())
 }
 
-// joining returns the nodes that the rebalance adds to the bucket's server list, so that the
-// janitor sees their vbucket copies. They include all nodes that should hold the bucket afterwards.
+// joining returns the nodes that must be in the bucket's server list, so that the janitor sees
+// their vbucket copies. They include all nodes that should hold the bucket afterwards.
 func (w *bucketWork) joining(ctx context.Context) ([]string, error) {
 	names := settings.NamesOf(w.kept)
 	doc, err := w.Buckets.Get(ctx, w.name)
@@ -229,7 +229,7 @@ func (w *bucketWork) narrowReservation(ctx context.Context) error {
 }
 
 // repair has the janitor repair the bucket. It also tells the janitor on which nodes it may discard
-// diverged copies. The janitor saves the changes in those copies, and then deletes them.
+// diverged copies. If saving is set up, the janitor saves the changes in those copies first.
 func (w *bucketWork) repair(ctx context.Context) (report cluster.JanitorReport, err error) {
 	discard := w.order.Returning[w.name]
 	if !w.order.Kind.Automatic() {

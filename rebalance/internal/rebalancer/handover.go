@@ -14,19 +14,18 @@ import (
 
 // A handover moves the actives off a node that is about to stop, by swapping each with one of its
 // replicas. Normally a swap waits until all earlier writes are on disk. To save time, the swaps of
-// a handover only wait for the writes from before the handover began.
+// a handover usually only wait for the writes from before the handover began.
 //
-// Once those writes are on disk, swaps no longer wait at all, so they wouldn't notice a disk that
-// hangs. This file therefore polls the nodes that receive the actives, and allows the shorter wait
-// only while they keep persisting writes.
+// Once those writes are on disk, such swaps no longer wait at all, so they wouldn't notice a disk
+// that hangs. This file therefore polls the nodes that have the replicas, and allows the shorter
+// wait only while they keep persisting writes.
 
 // flushInterval is how often a handover checks the nodes' disks. A disk counts as working if it has
 // persisted something within this time.
 const flushInterval = time.Second
 
-// flushes is the result of polling the nodes that receive a bucket's actives in a [Handover], to
-// check that their disks work. Its field flushing lists the nodes that have persisted something
-// since the previous poll.
+// flushes is the result of polling the nodes that a [Handover] waits for, to check that their disks
+// work. Its field flushing lists the nodes that have persisted something since the previous poll.
 type flushes struct {
 	work     *bucketWork
 	copies   nodeCopies
@@ -59,8 +58,8 @@ func (p *Parts) readEarlier(ctx context.Context, order Order, buckets []string) 
 	return earlier
 }
 
-// readTargets queries the destination nodes of the bucket's moves for the state of their copies,
-// which shows whether their disks are persisting writes. A node that doesn't answer within
+// readTargets queries the nodes that the bucket's moves wait for. It returns the state of their
+// copies, which shows whether their disks are persisting writes. A node that doesn't answer within
 // [flushInterval] is left out of the result.
 func (w *bucketWork) readTargets(ctx context.Context) nodeCopies {
 	ctx, cancel := context.WithTimeout(ctx, flushInterval)
@@ -73,8 +72,8 @@ func (w *bucketWork) readTargets(ctx context.Context) nodeCopies {
 	return copies
 }
 
-// awaitFlushes finds out which destination nodes of the bucket's moves have a working disk. If a
-// node has unpersisted writes, it waits up to [flushInterval] to see the node persist some of them.
+// awaitFlushes checks the disks of the nodes that the bucket's moves wait for. If a node has
+// unpersisted writes, it waits up to [flushInterval] to see the node persist some of them.
 func (w *bucketWork) awaitFlushes(ctx context.Context) flushes {
 	first, began := w.readTargets(ctx), time.Now()
 	f := flushes{work: w, copies: first}

@@ -62,7 +62,7 @@ func Choose(doc store.BucketDoc, node string, vbs []uint16) (Chosen, error) {
 	return chosen, nil
 }
 
-// CheckConsent returns an error if a [KeepCopy] of the copies in c would lose documents, unless the
+// CheckConsent returns an error if a [KeepCopy] of the copies in c could lose documents, unless the
 // operator has allowed that.
 func (c Chosen) CheckConsent(doc store.BucketDoc, found findings.Bucket, allowsLoss bool) error {
 	if allowsLoss {

@@ -269,9 +269,9 @@ func (r *rebalancer) apply(c *actors.Context, v verdict) error {
 	return nil
 }
 
-// handleNodeChanged checks a node's health, and aborts the rebalance if it can't continue. A node
-// that may just be restarting is given some time. When that time is up, the function is called
-// again with overdue set.
+// handleNodeChanged checks a node's health, and aborts the rebalance if it can't continue. If no
+// moves are running, a node that may just be restarting is given some time. When that time is up,
+// the function is called again with overdue set.
 func (r *rebalancer) handleNodeChanged(c *actors.Context, name string, overdue bool) error {
 	r.watchIfFull(c, name)
 	verdict, why := r.needed.Judge(name, r.inMoves)
