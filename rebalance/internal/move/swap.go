@@ -9,9 +9,9 @@ import (
 // the package documentation.
 
 const (
-	// swapBatch limits how many swaps in one batch may involve the same node, because concurrent
-	// takeovers on a node slow each other down. With 6 swaps, clients wait no longer than if the
-	// moves started one by one. With 12, they wait a third longer.
+	// swapBatch limits how many swaps in one batch may have the same node as their old or new
+	// active, because concurrent takeovers on a node slow each other down. With 6 swaps, clients
+	// wait no longer than if the moves started one by one. With 12, they wait a third longer.
 	swapBatch = 6
 	// swapStragglers is how many moves of one batch may still be running when [Mover.nextSwaps]
 	// starts the next batch.

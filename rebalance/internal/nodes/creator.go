@@ -244,7 +244,7 @@ func (c *Creator) collections(ctx context.Context, bucket, node string) (string,
 // manager enables once the vbuckets exist.
 func EngineConfig(b cluster.BucketConfig) string {
 	directory := kv.EscapeConfig(b.Directory + "/" + b.Name)
-	// Two of the engine's defaults are overridden here:
+	// Among other things, these parameters override two of the engine's defaults:
 	//   - By default, it refuses durable writes with three replicas. That limit can't be changed
 	//     once the bucket exists.
 	//   - From 7.6 on, it sends ten NOOPs a second over every replication, which would make up half

@@ -30,8 +30,7 @@ import (
 // answers. The node is then told to accept clients, so that they get NOT_MY_VBUCKET and fetch the
 // new map. A "temporary failure" status would only make them retry.
 //
-// Nothing else is changed. The node keeps its data, and if it has lost a bucket in a restart, that
-// bucket is not recreated.
+// The node keeps its data. If it has lost a bucket in a restart, that bucket is not recreated.
 
 // Demoter sets copies to the dead state after other nodes have taken over their vbuckets.
 type Demoter struct {
@@ -178,8 +177,7 @@ func LostBy(doc store.BucketDoc, node string) func(vb uint16) bool {
 }
 
 // DemoteBeforeAddBack sets a failed-over member's outdated active copies to dead. Call it before
-// adding the member back, because the janitor only demotes a member's copies while the member is
-// failed over.
+// adding the member back, because [Demoter.DemoteFailedOver] skips the member from then on.
 func (d *Demoter) DemoteBeforeAddBack(ctx context.Context, name string, docs []store.BucketDoc) error {
 	if !slices.Contains(settings.NamesOf(d.members.FailedOver()), name) {
 		return nil

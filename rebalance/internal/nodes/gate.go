@@ -94,8 +94,8 @@ var (
 	changeCopies    = Purpose{left: unlessLeft}
 	endReplications = Purpose{}
 	publishMap      = Purpose{engine: unlessForeign, twoNames: true, store: ifConfirmed, stranger: true}
-	// publishElse lists the checks that must pass before the publisher does anything on a node
-	// other than send a bucket's map, such as read the collections manifest.
+	// publishElse lists the checks that must pass before the publisher reads a node's collections
+	// manifest, or sends the node a bucket's map. A map must also pass [publishMap].
 	publishElse = Purpose{engine: unlessForeign, twoNames: true}
 )
 
@@ -230,7 +230,7 @@ func IsHold(err error) bool {
 }
 
 // newer reports whether err says that a bucket's nodes have, or may have, more recent state than
-// the store.
+// the store, or that their addresses have been swapped.
 func newer(err error) bool {
 	var older *cluster.StoreOlderError
 	var unconfirmed *cluster.StoreUnconfirmedError

@@ -24,7 +24,7 @@ type Guard struct {
 }
 
 // Pass runs the checks of a [Purpose] on a node, and returns an error if the node must not be used.
-// If the node's name is empty, Pass checks all nodes of the bucket.
+// If the node's name is empty, Pass only runs the checks that concern the bucket as a whole.
 //
 // Pass may have to query the nodes. It does not wait for nodes that stop responding: see
 // [health.Monitor.While].

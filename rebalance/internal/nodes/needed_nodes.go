@@ -36,8 +36,8 @@ type NeededNodes struct {
 	Names []string
 	// changed delivers changes of node state to [NeededNodes.Explain].
 	changed *actors.Bus[cluster.NodeChanged]
-	// DownTimeout is how long a rebalance waits for a node that is down, provided that no move has
-	// started yet. The node may just be restarting. See also [NeededNodes.FullTimeout].
+	// DownTimeout is how long a rebalance waits for a node that is down but may just be restarting,
+	// provided that no move has started yet. See also [NeededNodes.FullTimeout].
 	DownTimeout time.Duration
 }
 

@@ -71,8 +71,8 @@ type Options struct {
 	Log       *slog.Logger
 }
 
-// Nodes holds all of this package's components, as created by [New]. Its own methods are the
-// operations that involve several components.
+// Nodes holds the components that [New] creates. Its own methods are the operations that involve
+// several components.
 type Nodes struct {
 	Options
 
