@@ -218,8 +218,8 @@ func (r *Repairer) RecordSources(ctx context.Context, bucket string, changes ...
 	return r.store(ctx, bucket, record)
 }
 
-// sourcesOf returns the vbuckets for which the given moves build a new copy. It groups them by the
-// node that the data is copied from, which is the active before the move.
+// sourcesOf returns the vbuckets for which the given moves fill a copy that is new or out of sync.
+// It groups them by the node that the data is copied from, which is the active before the move.
 func (r *record) sourcesOf(changes []store.ChainChange) map[string][]uint16 {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -258,8 +258,9 @@ func (r *Repairer) Safety(ctx context.Context, doc store.BucketDoc, up func(node
 	return s, err
 }
 
-// KnownLosses returns the data that might be lost if the given nodes were failed over now. Unlike
-// [Repairer.DryRun], it polls no node, and relies on what earlier polls have found.
+// KnownLosses returns the data that might be lost if the given nodes were failed over now, except
+// in vbuckets that would have no copy left. Unlike [Repairer.DryRun], it polls no node, and relies
+// on what earlier polls have found.
 func (r *Repairer) KnownLosses(
 	ctx context.Context, doc store.BucketDoc, nodes []string, up func(node string) bool,
 ) (losses []cluster.PossibleLoss, err error) {

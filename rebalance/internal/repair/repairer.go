@@ -135,8 +135,9 @@ type Repairer struct {
 	// promotions has what is needed to correct the failover logs of the copies that this manager
 	// has promoted: see [Promotions].
 	promotions Promotions
-	// promoting tracks the nodes that still have replicas to promote in a failover. The failovers
-	// of other buckets delay their less urgent work on those nodes: see [phases.applyInOrder].
+	// promoting tracks the nodes that may still have replicas to promote in a failover. The
+	// failovers of other buckets delay their less urgent work on those nodes: see
+	// [phases.applyInOrder].
 	promoting pendingPromotions
 	records   sync.Map // from a bucket's name to its *record
 	// now is the clock for everything that is recorded about copies. Its times keep their monotonic
@@ -192,7 +193,7 @@ type run struct {
 	// doc is the bucket's document. A run that has claimed the bucket applies its own changes of
 	// chains to this copy too, so the map stays current.
 	doc store.BucketDoc
-	// token is sent with every command that changes a node. It carries the run's epoch, so that
+	// token is sent with most commands that change a node. It carries the run's epoch, so that
 	// workers can reject the commands of earlier runs. It is zero until [run.claim] has taken an
 	// epoch.
 	token workercmd.Token

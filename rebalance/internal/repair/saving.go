@@ -37,8 +37,8 @@ func appendTail(tails []workercmd.Tail, vb uint16, active, c Copy) []workercmd.T
 // saveDiscarded writes to files the data that the given decisions would destroy. Call it before
 // carrying them out.
 //
-// A true result means that the caller must poll and decide again. Either a dead copy was made a
-// replica so that it could be read, or a copy couldn't be saved and must now be kept.
+// A true result means that the caller must poll and decide again. Either a copy was saved, which
+// changes its state, or a copy couldn't be saved and must now be kept.
 func (p *poll) saveDiscarded(ctx context.Context, decisions []Decision) (saved bool, err error) {
 	tails := map[string][]workercmd.Tail{}
 	for _, d := range decisions {

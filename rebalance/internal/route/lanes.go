@@ -197,7 +197,7 @@ func (n *nodeWrites) choose(w *call) *lane {
 // maybeLost reports whether an idle connection may be dead, and should be replaced before it is
 // used.
 //
-// That is suspected if another connection to the node has waited unusually long for a reply. A
+// That is suspected if another connection in the same pool has waited unusually long for a reply. A
 // firewall may have silently dropped both. The suspicion doesn't apply if the idle connection has
 // been used since the other one began to wait. When in doubt it is better to reconnect, because a
 // needless login costs less than a write with an unknown outcome.
