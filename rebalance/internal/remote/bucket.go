@@ -23,8 +23,8 @@ type bucket struct {
 	// Commands for the bucket wait during that time. They wait even if the bucket has been started
 	// before, because the agent may have stopped it on its own since.
 	wanted, startRequested bool
-	// instance is the ID of the agent process that was asked to start the bucket's worker and
-	// replications. It is empty while they are being started. err is why they could not be started.
+	// instance is the ID of the agent process that was last asked to start the bucket's worker and
+	// replications, or empty. err is why they could not be started.
 	instance string
 	err      error
 	// lock is held while a request to start or stop the bucket is under way. Only one such request

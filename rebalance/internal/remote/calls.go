@@ -19,7 +19,7 @@ import (
 var ErrOldAgent = errors.New("the agent runs an older release and must be upgraded first")
 
 // callOptional sends a request that older agents don't support, and returns [ErrOldAgent] for such
-// an agent. If there is no session with the agent, it fails at once instead of waiting for one.
+// an agent. It fails at once if the agent has never been reached, or has refused this manager.
 func (ag *Agents) callOptional(ctx context.Context, node, request string, args, answer any) error {
 	p := ag.peer(node)
 	if p == nil {

@@ -140,8 +140,8 @@ func (e *Engine) Do(
 	ctx context.Context, bucket string, exclusive bool, do func(ctx context.Context, at enginecmd.Engine) (any, error),
 ) (answer any, err error) {
 	err = e.connections.Do(ctx, bucket, exclusive, func(ctx context.Context, at enginecmd.Engine) (err error) {
-		// Commands that publish a map all take the same lock, so that concurrent requests can't
-		// replace a newer map with an older one.
+		// Commands that publish the same bucket's map take the same lock, so that concurrent
+		// requests can't replace a newer map with an older one.
 		at.Publishing, at.Meter = &e.publishing, e.Meter
 		answer, err = do(ctx, at)
 		return err

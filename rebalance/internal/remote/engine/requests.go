@@ -47,8 +47,8 @@ func (e *Engine) publish(config []byte) Handler {
 	})
 }
 
-// Question holds the arguments of this package's requests, except those that carry a command of
-// package enginecmd. Each kind of request uses only some of the fields.
+// Question holds the arguments of this package's requests, except those that carry a [login] or a
+// command of package enginecmd. Each kind of request uses only some of the fields.
 type Question struct {
 	LimitMS int64 `json:"limit_ms,omitempty"`
 	// Connection is an ID that the agent has returned in an earlier answer. It identifies a

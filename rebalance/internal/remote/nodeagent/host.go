@@ -264,8 +264,8 @@ func (h *Host) Close(ctx context.Context) error {
 	}
 	if h.http != nil {
 		// Close the connections abruptly, because a graceful HTTP/2 shutdown would take a second.
-		// That is safe: a manager resends its interrupted requests to the next agent process, as it
-		// would after a crash.
+		// That is safe: a manager handles its interrupted requests as it would after a crash of the
+		// agent.
 		_ = h.http.Close()
 		h.serving.Wait()
 	} else if h.listener != nil {

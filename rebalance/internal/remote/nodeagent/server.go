@@ -85,8 +85,8 @@ type server struct {
 	// retries aren't logged again. Only access it while holding s.changing.
 	refused refusal
 	// The error in unrecorded is set if the agent has failed to write the current leader to its
-	// state file. The agent returns it for all requests that change something, because after a
-	// restart it would obey the previous leader again.
+	// state file. The agent returns it for almost all requests that change something, because after
+	// a restart it would obey the previous leader again.
 	unrecorded atomic.Pointer[wire.Unrecorded]
 
 	mu         sync.Mutex
