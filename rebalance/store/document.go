@@ -11,9 +11,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// SchemaVersion is the version of the format in which this package reads and writes documents. A
-// store in an older format has to be converted first. A store in a newer format needs a newer
-// program.
+// SchemaVersion is the version of the format in which this package reads and writes documents. It
+// refuses documents of any other version. The store as a whole has a separate version, which may be
+// higher: see [Buckets.Format].
 const SchemaVersion = 1
 
 // BucketDoc is the store's record of a bucket: its map, its nodes and its collections. The bucket's
@@ -119,8 +119,7 @@ func (e *CorruptError) Error() string {
 func (e *CorruptError) Unwrap() error { return e.Err }
 
 // document is the JSON form of a [BucketDoc]. To save space, its chains hold indexes into the Nodes
-// field instead of names, with -1 for an empty slot. That keeps even a map of 65 536 vbuckets well
-// below the size limit of common stores.
+// field instead of names, with -1 for an empty slot.
 type document struct {
 	Schema   int        `json:"schema"`
 	Name     string     `json:"name"`

@@ -6,7 +6,7 @@ import "slices"
 // splits the problem into two steps.
 //
 // The first step only decides numbers: how many replicas of node A's actives go to node B, for each
-// pair of nodes. Its running time doesn't depend on the number of vbuckets. The second step picks
+// pair of nodes. Its flow network hardly grows with the number of vbuckets. The second step picks
 // the actual vbuckets, for one active node at a time. That gives many small flow problems instead
 // of one large one.
 

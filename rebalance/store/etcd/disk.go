@@ -180,7 +180,7 @@ func (d *disk) Close() error {
 }
 
 // These are pools of compressors, because creating a compressor takes longer than compressing a
-// vbucket map. Most values use the quick pool, since maps are written many times a second. Values
+// vbucket map. The quick pool is the default, since maps are written many times a second. Values
 // larger than hugeValue use the thorough pool, because they might not fit into an etcd request
 // otherwise.
 var (
