@@ -271,7 +271,8 @@ func (s *bucketStaleness) problem() error {
 
 // Compare checks a bucket's stored map against the nodes' vbucket copies. It is needed when no node
 // has a map to compare with, as after all engines have restarted. The store is outdated if a
-// vbucket is active on a node that is neither in its chain nor the target of a move.
+// vbucket isn't active where the map says, but on a node that is neither in its chain nor the
+// target of a move.
 //
 // Even if that check isn't needed, Compare verifies that no engines have swapped addresses, which
 // can happen in any restart.
@@ -318,10 +319,11 @@ func (s *Staleness) Compare(ctx context.Context, doc store.BucketDoc, answers ma
 
 // activeElsewhere looks for active copies of a bucket on the members that, according to the store,
 // don't serve that bucket. If the store is outdated, those members may have become servers since.
-// It returns the copies' high seqnos, by node and vbucket.
+// It skips failed-over members, unless the store was restored from a backup. It returns the copies'
+// high seqnos, by node and vbucket.
 //
 // An engine only reports the files of buckets that it has loaded. So activeElsewhere creates the
-// bucket on each such member, and deletes it again if there are no copies.
+// bucket on each member that it asks, and deletes it again if there are no copies.
 func (s *Staleness) activeElsewhere(ctx context.Context, doc store.BucketDoc) (map[string]map[uint16]uint64, error) {
 	config, err := s.creator.Config(ctx, doc.Name)
 	if err != nil {
@@ -380,8 +382,8 @@ func (s *Staleness) CopiesLeftOn(ctx context.Context, node string, config cluste
 }
 
 // RefuseStrangers returns a *[cluster.SeparateBucketsError] if any of the given nodes has a
-// different bucket with the same name as the one in doc. Replicating from such a bucket would
-// overwrite the original's replicas. A bucket without documents is accepted.
+// different, standalone bucket with the same name as the one in doc. Replicating from such a bucket
+// would overwrite the original's replicas. A bucket that has never had a document is accepted.
 //
 // This happens if a diskless node restarts while there is no manager. The node creates the bucket
 // anew with active copies, and clients write to them at once.

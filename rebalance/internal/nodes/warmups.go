@@ -90,8 +90,8 @@ func (w *Warmups) isStalled(at bucketOn) bool {
 var errNotLoading = errors.New("the bucket is not being loaded")
 
 // read queries an engine for the progress of a warm-up, and caches the result. If the engine
-// reports its warm-up statistics but not its disk I/O counters, read returns the partial result
-// together with the error.
+// reports its warm-up statistics, but then doesn't answer the query for its disk I/O counters, read
+// returns the partial result together with the error.
 func (w *Warmups) read(ctx context.Context, at bucketOn) (string, error) {
 	stats, err := StatsOn(ctx, w.send, w.limits.Query, at.node, at.bucket, "warmup")
 	if err != nil {

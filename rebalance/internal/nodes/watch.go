@@ -355,8 +355,8 @@ func (w *nodeWatch) isServer(ctx context.Context) bool {
 	return err == nil && slices.Contains(doc.Servers, w.node)
 }
 
-// errMaintenance means that a bucket is missing on a node, but won't be recreated there until the
-// maintenance window ends.
+// errMaintenance means that a bucket is missing on a node, but the watcher won't recreate it there
+// until the maintenance window ends.
 var errMaintenance = errors.New("a maintenance window is open")
 
 func (w *nodeWatch) createAgain(ctx context.Context) error {

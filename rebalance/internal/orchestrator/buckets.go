@@ -127,7 +127,8 @@ func (c *Control) createEverywhere(ctx context.Context, config cluster.BucketCon
 			return err
 		}
 		// If UndoCreate has failed on a node, that node still has the bucket with the wrong
-		// settings. Detect that by reading and comparing the settings of all nodes once more.
+		// settings. Ask all nodes once more, which fails if they disagree about the bucket's kind
+		// or back end.
 		if _, err := c.Creator.KeepSettings(ctx, names, config); err != nil {
 			return err
 		}
@@ -509,8 +510,7 @@ func (c *Control) BucketLimits(ctx context.Context, bucket string) ([]string, er
 }
 
 // LimitsOf returns the warnings that are due to a bucket's number of vbuckets or replicas. Unlike
-// [Control.BucketLimits], it doesn't warn about the bucket's kind, minimum durability or quota,
-// because the cluster's status gets those warnings from another source.
+// [Control.BucketLimits], it doesn't warn about the bucket's kind, minimum durability or quota.
 func (c *Control) LimitsOf(doc store.BucketDoc) []string {
 	return limitsOf(doc.VBuckets, doc.Replicas, c.Durable.Refusing(doc))
 }

@@ -33,8 +33,8 @@ type addressFacts struct {
 	// that leads to a different engine, and the ports that don't respond.
 	mismatch    string
 	unreachable map[string]error
-	// probed means that the manager has checked, through the node's new agent, whether the node has
-	// left an engine running at its old address. oldRuns means that it has.
+	// probed means that the manager has checked whether the node has left an engine running at its
+	// old address. oldRuns means that it has.
 	probed, oldRuns bool
 }
 

@@ -84,9 +84,10 @@ type addressChange struct {
 	isFollowed, isVacated, isDisplaced bool
 }
 
-// leavesEngine reports whether the node moves to a different engine at a new address. Its old
-// engine might then still be running at the old address, which the manager can't rule out. So
-// whoever requests the change has to guarantee that the old engine and its agent have stopped.
+// leavesEngine reports whether the node moves to a new address, where the engine isn't known to be
+// the same one. Its old engine might then still be running at the old address, which the manager
+// can't rule out. So whoever requests the change has to guarantee that the old engine and its agent
+// have stopped.
 func (ac addressChange) leavesEngine() bool { return ac.from.Addr != ac.to.Addr && !ac.sameEngine }
 
 // trial returns the node with its new addresses and a temporary name, so that the manager can try

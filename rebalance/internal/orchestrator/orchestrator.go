@@ -58,8 +58,8 @@ const crashDelay = 500 * time.Millisecond
 // Name is the name under which the orchestrator's process is registered.
 const Name = "orchestrator"
 
-// These are the messages that the orchestrator handles. It also accepts an [operationCall], a
-// [controlCall] and a [janitor.Request].
+// These are some of the messages that the orchestrator handles. Others include [operationCall],
+// [controlCall] and [janitor.Request].
 type (
 	startCall struct {
 		run   *Run

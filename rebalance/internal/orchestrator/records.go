@@ -38,8 +38,7 @@ const (
 
 // storedReport is a report together with its error, which the report's own JSON omits.
 //
-// Restoring an old backup of the store merely loses the later reports. That is harmless, because
-// the manager sends no commands based on a report.
+// Restoring an old backup of the store merely loses the later reports, which is harmless.
 type storedReport struct {
 	Schema int            `json:"schema"`
 	Report cluster.Report `json:"report"`
@@ -155,8 +154,7 @@ func (r *records) put(ctx context.Context, key string, value []byte) error {
 }
 
 // reports returns the most recent reports, newest first. It combines those that this process has in
-// memory with those in the store. It skips stored reports that can't be decoded, since no decision
-// depends on them.
+// memory with those in the store. It skips stored reports that can't be decoded.
 func (r *records) reports(ctx context.Context) ([]cluster.Report, error) {
 	reports := r.Snapshot.View().Reports
 	entries, err := r.storedReports(ctx)
