@@ -262,8 +262,8 @@ func (p *poll) divergence(d Decision, nodes []string) (all cluster.Divergence) {
 //
 // If everything has been repaired, it also removes two kinds of leftover from the store:
 //   - The target map of the last rebalance.
-//   - The markers that were stored while the changes of diverged copies were being saved (see
-//     [diverged.Mark]). Those copies have now been deleted.
+//   - The markers for the saved changes of diverged copies (see [diverged.Mark]), if their nodes
+//     are in [Options].Discard. Those copies have now been deleted.
 func (r *run) end(ctx context.Context) {
 	// Poll again, so that the [insync.Tracker] learns of two things:
 	//   - The failover log entries of newly promoted actives. Otherwise it would later take these

@@ -249,9 +249,9 @@ func (v *view) decideOneActive(node string) (Decision, *Hold) {
 	return v.apply(node, chain)
 }
 
-// betterThan returns a node whose copy has all of the active's data and more, or "" if there is
-// none. An active can fall behind like this if its engine is killed, or is started with older
-// files.
+// betterThan returns a node whose copy should replace the active, or "" if there is none. Such a
+// copy has all of the active's data and more. An active can fall behind like this if its engine is
+// killed, or is started with older files.
 func (v *view) betterThan(active string) (string, *Hold) {
 	members := v.members()
 	if half := v.halfBuiltNodes(); !v.copies[active].hasData() && len(half) > 0 && len(v.withData(members)) == 0 {

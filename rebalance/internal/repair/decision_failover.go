@@ -243,7 +243,7 @@ type ReadmitCase struct {
 
 // Readmit fills the empty slots in a vbucket's chain with joining nodes that still have an old
 // copy, and returns the new chain. These copies become replicas, and resume where they left off.
-// Call Readmit before the next [Decide], which would delete them for being in no chain.
+// Call Readmit before the next [Decide], which may delete them for being in no chain.
 //
 // An old copy is not reused in these cases:
 //   - It has data that the active lacks.

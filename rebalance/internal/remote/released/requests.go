@@ -59,8 +59,8 @@ type request struct {
 	do      func(ctx context.Context, at enginecmd.Engine, q question) (any, error)
 }
 
-// requests maps the name of each request to its implementation. The names are derived from the
-// methods of engineconn.KV.
+// requests maps the name of each request, except "publish", to its implementation. The names are
+// derived from the methods of engineconn.KV.
 var requests = map[string]request{
 	"set_vbucket": {true, func(ctx context.Context, s enginecmd.Engine, q question) (any, error) {
 		return nil, s.SetVBucket(ctx, q.VB, q.State, q.Topology)

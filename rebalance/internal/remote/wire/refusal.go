@@ -25,7 +25,7 @@ type (
 	// NoSession means that the session has ended.
 	NoSession struct{ Session string }
 	// Unrecorded means that the agent can't write the manager's term to disk. The agent has still
-	// stopped obeying earlier managers, but it only answers this manager's queries, and refuses all
+	// stopped obeying earlier managers. It answers this manager's queries, but refuses almost all
 	// changes.
 	Unrecorded struct{ Reason string }
 	// TooLate means that the request could not start in time. It was not executed.

@@ -247,8 +247,9 @@ func InstanceID(instance string) string { return "shearpin-agent-instance/" + in
 // Beat is the manager's heartbeat, which keeps its session with an agent alive for another LeaseMS
 // milliseconds after it arrives.
 //
-// If UntilMS isn't 0, the session ends no later than that time on the agent's clock. This keeps a
-// delayed heartbeat from extending a session that the manager already considers expired.
+// If UntilMS isn't 0, the heartbeat doesn't extend the session beyond that time on the agent's
+// clock. This keeps a delayed heartbeat from extending a session that the manager already considers
+// expired.
 type Beat struct {
 	LeaseMS int64 `json:"lease_ms"`
 	UntilMS int64 `json:"until_ms,omitempty"`
