@@ -11,7 +11,7 @@ import (
 
 // This file schedules repeat comparisons of vbuckets that have a finding: a record that their
 // copies differ, or that one copy is unreadable. The problem may go away by itself, if a file
-// becomes readable again, or clients overwrite the documents that differ. A finding blocks
+// becomes readable again, or clients overwrite the documents that differ. A finding can block
 // handovers and rebalances, so these checks run even if the regular background comparison is turned
 // off.
 //

@@ -191,8 +191,8 @@ func (p *process) round(ctx context.Context) (pause time.Duration, err error) {
 	return pause, errors.Join(err, failed)
 }
 
-// advanceAll continues the regular pass over each bucket, by comparing at most one of its vbuckets.
-// It returns how long to wait before calling it again.
+// advanceAll calls [process.examineFailedMove] for each bucket, and continues the regular pass over
+// it with [process.advance]. It returns how long to wait before calling it again.
 func (p *process) advanceAll(ctx context.Context, docs []store.BucketDoc) (pause time.Duration, err error) {
 	interval := p.Interval()
 	if interval == 0 {

@@ -167,12 +167,12 @@ func Learn(b cluster.BucketConfig, reports Reports) cluster.BucketConfig {
 	return b
 }
 
-// TakeOver returns the complete settings for a bucket that is new to the manager, but that some
-// engines may already have. It combines the settings that the user has asked for with those that
-// the engines report:
-//   - If the user hasn't given a setting, it gets the engines' value. It is an error if they
+// TakeOver returns the settings for a bucket that is new to the manager, but that some engines may
+// already have. For each tracked setting, it combines what the user has asked for with what the
+// engines report:
+//   - If the user hasn't given the setting, it gets the engines' value. It is an error if they
 //     disagree.
-//   - If the user has given a setting, that value wins. But it is an error if the setting is
+//   - If the user has given the setting, that value wins. But it is an error if the setting is
 //     immutable, and no engine uses that value.
 func TakeOver(asked cluster.BucketConfig, reports Reports) (cluster.BucketConfig, error) {
 	b := Learn(asked, reports)
@@ -204,8 +204,8 @@ func (s Setting) isMetByAny(b cluster.BucketConfig, reports Reports) bool {
 	return slices.ContainsFunc(slices.Collect(maps.Values(reports)), func(stats Stats) bool { return s.isMetBy(b, stats) })
 }
 
-// Adopt replaces a bucket's settings, which come from an outdated store, with those that the
-// engines report. If the engines disagree, Adopt normally leaves the setting unset, for the
+// Adopt replaces a bucket's tracked settings, which come from an outdated store, with those that
+// the engines report. If the engines disagree, Adopt normally leaves the setting unset, for the
 // operator to decide.
 //
 // An ephemeral bucket's engines may report a tombstone age that the manager has shortened (see
@@ -224,9 +224,9 @@ func Adopt(b cluster.BucketConfig, reports Reports, chosenAge cluster.Lifetime) 
 	return b
 }
 
-// Corrections returns the settings that have to be sent to a running engine, because it reports
-// different values than the bucket should have. Settings that can't change are left out. A setting
-// that the user has just edited is sent unless the engine reports exactly the new value.
+// Corrections returns the tracked settings that have to be sent to a running engine, because it
+// reports different values than the bucket should have. Settings that can't change are left out. A
+// setting that the user has just edited is sent unless the engine reports exactly the new value.
 func Corrections(b cluster.BucketConfig, stats Stats, edited cluster.BucketSettings) []Setting {
 	return slices.DeleteFunc(tracked(b.Kind), func(s Setting) bool {
 		key, value := s.Parameter(b)

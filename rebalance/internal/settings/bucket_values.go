@@ -31,7 +31,7 @@ func (anyText) toEngine(value string) string           { return value }
 func (anyText) fromEngine(value string) string         { return value }
 
 // count describes a setting whose value is an integer from count.least to count.most, inclusive.
-// For a bucket that already exists, the upper bound is count.tolerated instead.
+// The check accepts values up to count.tolerated, because an existing bucket may have such a value.
 type count struct{ least, most, tolerated int }
 
 func (c count) check(value string) (string, *WrongKey) {

@@ -22,10 +22,10 @@ import (
 //     snapshot. A dropped cursor makes it start a second backfill inside that snapshot, which fails
 //     an assertion.
 //
-// So this file uses disk-only streams, which have no cursor. They have two drawbacks. They only
-// carry persisted changes. And a replica that is in the middle of a snapshot sends nothing until it
-// has persisted all of that snapshot. The reader therefore waits for the copy's disk before it
-// requests the stream.
+// So this file normally uses disk-only streams, which have no cursor. They have two drawbacks. They
+// only carry persisted changes. And a replica that is in the middle of a snapshot sends nothing
+// until it has persisted all of that snapshot. The reader therefore waits for the copy's disk
+// before it requests the stream.
 //
 // The tests for all this are in test/engine/disk_only_test.go.
 
@@ -66,8 +66,8 @@ type Part struct {
 // new as it was at seqno part.To. Only purged tombstones are missing, and the unreadable documents
 // that some engines skip (see [SkipsUnreadable]).
 //
-// Copy first uses the given [Engine] to wait for the changes to be persisted. ctx applies to that
-// wait, but not to the stream.
+// Unless part.CannotFlush is set, Copy first uses the given [Engine] to wait for the changes to be
+// persisted. ctx applies to that wait, but not to the stream.
 func (r *Reader) Copy(ctx context.Context, engine Engine, part Part) iter.Seq2[mcbp.Frame, error] {
 	request := mcbp.StreamRequest{
 		VBucket: part.VB, Flags: mcbp.StreamFlagIgnorePurged,
