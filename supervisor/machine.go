@@ -454,7 +454,7 @@ func (m *machine) request(ev *event) {
 }
 
 // startChild handles a call of [StartChild], by creating a job that starts the new child. The child
-// only joins the supervisor's list of children once its start has succeeded.
+// doesn't join the supervisor's list of children if its start fails.
 func (m *machine) startChild(ev *event) error {
 	if m.isDynamic() {
 		return ErrSimpleOneForOne
@@ -671,8 +671,8 @@ func (m *machine) stopGroup(c *child) (first *child) {
 		first = m.children.first
 	}
 	for sibling := range m.children.newest() {
-		// Include siblings that are already down and waiting for a restart of their own. Otherwise
-		// they would later be mistaken for children that are meant to stay down.
+		// Include siblings that are already down and waiting for a restart of their own. That
+		// cancels their own restart, so that they restart together with c.
 		if sibling != c {
 			m.queueStop(m.job, sibling)
 		}

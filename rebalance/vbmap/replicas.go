@@ -18,8 +18,8 @@ const (
 	replicaWhole = int64(1) << 12
 	// Building a copy.
 	replicaToBuild = int64(1) << 24
-	// replicaTooMany is the cost of overloading a node. It is charged for the first replica beyond
-	// the node's fair share, rounded down. The second such replica costs twice as much, and so on.
+	// replicaTooMany is the cost of overloading a node. It is charged for each replica beyond the
+	// node's fair share, rounded down. It is multiplied as the excess grows: see [plan.steps].
 	replicaTooMany = int64(1) << 38
 	// The cost of sharing a group with another replica of the vbucket. Sharing the active's group
 	// costs twice as much.

@@ -89,8 +89,8 @@ func (s *seats) row() *row {
 	return r
 }
 
-// demand adds the edges from the nodes to the sink. Their capacities and costs make the flow give
-// each node its fair share of the actives and of the replicas, rounded down or up.
+// demand adds the edges from the nodes to the sink. Their capacities and costs steer each node
+// towards its fair share of the actives and of the replicas, rounded down or up.
 func (s *seats) demand(actives, replicas *row) {
 	for node := range s.nodes {
 		s.f.connect(actives.node+node, s.sink, s.activeShare[node], 0)

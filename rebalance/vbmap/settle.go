@@ -201,8 +201,8 @@ func (p *plan) costOfHome(vb, home int) int64 {
 }
 
 // seatApart places all actives and replicas by solving one [flow] problem, which keeps the copies
-// of each vbucket in different server groups. It returns the nodes that it has chosen for each
-// vbucket.
+// of each vbucket in different server groups where possible. It returns the nodes that it has
+// chosen for each vbucket.
 //
 // homes[vb] is the group for the vbucket's active, or -1 (the constant nobody) for any group. With
 // -1, the solver only enforces the vbucket's total number of copies, so the caller must cope with

@@ -63,7 +63,7 @@ func (p *plan) groupSums() groupSums {
 // [plan.wholeActives] only corrects such an imbalance if some node has fewer replicas than this.
 const fewReplicas = 100
 
-// wholeActives decides how many actives each server group gets, by rounding the groups' fair shares
+// wholeActives decides how many actives each server group gets, by rounding its nodes' fair shares
 // to whole numbers. To save moves, it prefers the number that each group has now.
 //
 // An active's replicas go to the other groups, so the rounding can unbalance the replicas.

@@ -8,7 +8,7 @@ import "slices"
 //
 // The code in this file spreads the work. For example, if the plan moves a replica from node A to
 // node B, it may pick another of A's replicas instead, whose active is on a less busy node. The
-// total numbers of new copies and takeovers stay the same.
+// total numbers of new copies and takeovers don't grow.
 
 const (
 	// A move that builds a copy keeps its nodes busy much longer than one that does not.

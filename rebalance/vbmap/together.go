@@ -15,7 +15,8 @@ import "slices"
 const mostTogether = 1 << 18
 
 // placeTogether builds the plan by first deciding which nodes hold each vbucket, and then picking
-// one of them as the active. It returns false if that gives no balanced map.
+// one of them as the active. With server groups, it may use [plan.placeApart] instead. It returns
+// false if it finds no balanced map.
 //
 // It doesn't try at all, and returns false, in these cases:
 //
