@@ -45,8 +45,9 @@ func (p *Planner) ChooseFiles(ctx context.Context, bucket string, plans []move.P
 	facts.choose(plans)
 }
 
-// othersWithFiles returns the buckets, apart from the given one, whose new copies may be built by
-// downloading data files rather than over DCP. It includes any bucket whose settings can't be read.
+// othersWithFiles returns the buckets, apart from the given one, that have full eviction, and so
+// might download data files to build new copies. It includes any bucket whose settings can't be
+// read.
 func (p *Planner) othersWithFiles(ctx context.Context, bucket string) ([]string, error) {
 	all, err := p.Buckets.Choose(ctx, nil)
 	return slices.DeleteFunc(all, func(other string) bool {

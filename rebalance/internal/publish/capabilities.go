@@ -47,8 +47,8 @@ var capabilities = []struct {
 }
 
 // bodyFromXattr lists the features that a node needs to replace a document's body with the value of
-// an extended attribute. In practice, every engine with subdocument support has them, so
-// [capabilities] also uses this list for several unrelated entries.
+// an extended attribute. Every engine still in use that supports subdocument operations has them,
+// so [capabilities] also uses this list for several unrelated entries.
 var bodyFromXattr = []mcbp.Feature{mcbp.FeatureXattr, mcbp.FeatureReplaceBody}
 
 // defaultCapabilities are advertised until the nodes have reported their features.

@@ -88,8 +88,7 @@ func (p *Publisher) ShareManifest(ctx context.Context, bucket string, nodes []st
 
 // SettleSoon brings a bucket's collections manifest up to date in the store and on the servers,
 // using [collections.Settle]. It is for callers that can't wait long: if the lock on the bucket's
-// collections isn't free within a few seconds, it fails. Whoever holds the lock then updates the
-// manifest as part of their own change.
+// collections isn't free within a few seconds, it fails.
 func (p *Publisher) SettleSoon(ctx context.Context, bucket string) error {
 	p.conflicts.Delete(bucket)
 	waiting, cancel := context.WithTimeout(ctx, clientReadTimeout)

@@ -126,7 +126,7 @@ func (l *listing) update(docs []store.BucketDoc, members []Node, tls bool) (next
 
 // isOpen reports whether a server lets clients select a bucket. For a server that hasn't reported
 // yet, it returns whether the server is already in the list of nodes, so that missing information
-// doesn't change the list.
+// doesn't change the list. If there is no list yet, such a server counts as open.
 func (l *listing) isOpen(at target) bool {
 	if admits, known := l.admits[at]; known {
 		return admits

@@ -13,12 +13,13 @@ import (
 // machine holds the publisher's logic. It decides when each node is sent which configuration, and
 // when waiting callers are answered. It has no goroutine, clock or logger.
 //
-// A node accepts any configuration, even one that is older than its own. So the machine never has
-// two requests for the same configuration in flight to one node. But a request that was cancelled
-// may still arrive late, and overwrite a newer version. To repair that, the machine sends the
-// newest version once more after a delay.
+// An engine accepts any configuration, even one that is older than its own. So the machine never
+// has two requests for the same configuration in flight to one node. But a request that was
+// cancelled may still arrive late, and overwrite a newer version. To repair that, the machine sends
+// the newest version once more after a delay.
 type machine struct {
-	// minBatchDelay is the shortest time between publishing one map of a bucket and the next.
+	// minBatchDelay is the shortest time between publishing one map of a bucket and the next,
+	// unless a caller is waiting for the next one.
 	minBatchDelay time.Duration
 	buckets       map[string]*publication
 	// timers counts the timers that have been started, to give each a unique ID.
@@ -270,7 +271,8 @@ func (m *machine) mapRead(bucket string, ready config, err error) []effect {
 const (
 	// delayPerByte makes the pause between two maps of a bucket grow with their cost. The pause is
 	// this long for every byte that was encoded or sent to a node. That is about ten times the CPU
-	// time that a byte takes, so publishing uses at most a tenth of a core.
+	// time that a byte takes, so publishing a bucket's maps normally uses at most a tenth of a
+	// core.
 	delayPerByte = 20 * time.Nanosecond
 	// minBatchDelay is the shortest pause between two maps of a bucket. For a small map,
 	// delayPerByte alone would give too short a pause, because the fixed cost of a request to an
