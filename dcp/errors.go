@@ -16,8 +16,9 @@ var (
 	// [Manager.Prepare] begins a newer epoch. A queued change to a vbucket also fails with it if a
 	// later change takes its place.
 	ErrSuperseded = errors.New("superseded by a newer epoch")
-	// ErrSuspended is returned by calls that had not reached a node when [Manager.Suspend] was
-	// called, and by new calls until [Manager.Continue] is called.
+	// ErrSuspended is returned by changes of streams that had not reached a node when
+	// [Manager.Suspend] was called. New changes fail with it too, until [Manager.Continue] or
+	// [Manager.Prepare] is called.
 	ErrSuspended = errors.New("dropped before it started, because its caller has disconnected")
 	// ErrShut is returned by calls made during or after a planned stop.
 	ErrShut = errors.New("replication was shut down")

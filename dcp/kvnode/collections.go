@@ -59,8 +59,8 @@ func (b *bucket) changeManifest(text []byte) (status mcbp.Status, why string) {
 	return mcbp.StatusSuccess, ""
 }
 
-// Manifest returns the scopes and collections of a bucket, as JSON. ok is false if
-// there is no such bucket.
+// Manifest returns the scopes and collections of a bucket, as JSON. ok is false if there is no such
+// bucket, or if it is still warming up.
 func (n *Node) Manifest(bucket string) (manifest []byte, ok bool) {
 	b := n.bucket(bucket)
 	if b == nil || b.isWarmingUp() {

@@ -120,8 +120,8 @@ func (d *durability) setRole(active bool, chains []chain) {
 // being told.
 func (d *durability) prepare(w preparedWrite) { d.queue = append(d.queue, w) }
 
-// recordAck records that the named copy has all prepares up to seqno. The recorded seqno never
-// decreases while that copy exists.
+// recordAck records that the named copy has all prepares up to seqno. A lower seqno never replaces
+// a higher one.
 func (d *durability) recordAck(name string, seqno uint64) { d.acks[name] = max(d.acks[name], seqno) }
 
 // removeCopy forgets what the named replica has acknowledged. It is called when the stream to that

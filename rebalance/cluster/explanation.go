@@ -116,6 +116,7 @@ const (
 	FoundMoving  FindingCode = "moving"
 	FoundWaiting FindingCode = "waiting_to_move"
 	FoundUnmoved FindingCode = "not_moved"
-	// FoundInPlace means that no rebalance plans to move the vbucket.
+	// FoundInPlace means that no move of the vbucket is planned at present. A running rebalance
+	// that hasn't reached the vbucket's bucket may still move it.
 	FoundInPlace FindingCode = "in_place"
 )

@@ -126,8 +126,9 @@ type FailoverReport struct {
 	// fail. It is only set in the report that is returned to the caller of a failover or of its dry
 	// run, not in reports obtained in other ways. Since 0.9.
 	Warning string `json:"warning,omitempty"`
-	// Err describes the parts of the failover that could not be done, and is nil if it is complete.
-	// Cause is the text of Err, one entry per wrapped error.
+	// Err says why the failover is incomplete, and is nil if it is complete. If the failover has
+	// failed in several buckets, Err only covers the first. Cause is the result of [Causes] for
+	// Err.
 	Err   error    `json:"-"`
 	Cause []string `json:"cause,omitempty"`
 }

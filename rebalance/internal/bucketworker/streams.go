@@ -70,11 +70,11 @@ func (w *worker) openStreams(ctx context.Context, r workercmd.OpenStreams) error
 
 // resume opens streams, but doesn't let them roll a copy back.
 //
-// After r.ConnectTimeout, streams that still have no connection are reported as failed, although
-// the attempts to open them continue.
+// If a stream still has no connection to its producer after r.ConnectTimeout, resume reports it as
+// failed, although the attempts to open it continue.
 //
-// The timeout doesn't apply to the other streams. If resume returned while they were still opening,
-// the next janitor run or rebalance would reset their connections.
+// Streams that do have a connection get more time. If resume returned while they were still
+// opening, the next janitor run or rebalance would reset their connections.
 func (w *worker) resume(ctx context.Context, r workercmd.OpenStreams, streams map[uint16]string) error {
 	if r.ConnectTimeout == 0 {
 		return w.replications.Resume(ctx, r.Epoch, r.Owner, streams)

@@ -39,9 +39,9 @@ type process struct {
 	// means that the next one is being gathered.
 	survey      survey
 	isSurveying bool
-	// The field operatorRun is the ID of the last rebalance that an operator started. The field
-	// replaced is the scheduled rebuild of replicas that this rebalance superseded.
-	// [rebalanceEnded] may reinstate the rebuild if the rebalance fails.
+	// The field operatorRun is the ID of the last rebalance that an operator started, other than a
+	// KeepCopy. The field replaced is the scheduled rebuild of replicas that this rebalance
+	// superseded. [rebalanceEnded] may reinstate the rebuild if the rebalance fails.
 	operatorRun string
 	replaced    *catalog.PendingRebuild
 	// cancel holds, for each kind of [step], the function that cancels the latest one that the

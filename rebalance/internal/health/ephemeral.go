@@ -19,8 +19,9 @@ type Ephemeral struct {
 	// Unevictable is the memory that would still be in use after the engine had evicted all that it
 	// can. It only applies to buckets that delete documents to make room.
 	//
-	// It is the sum of the replicas' memory, which is never evicted, and the actives' share of the
-	// low watermark. That share is a third if a third of the node's copies are active.
+	// The engine never evicts from replica or pending copies. It evicts from the actives down to
+	// their share of the low watermark, which is a third if a third of the node's copies are
+	// active.
 	Unevictable uint64
 	// Pinned is the estimated memory that can't be freed by eviction because of durable writes.
 	// After a durable write has completed, the engine keeps its prepare for as long as it would

@@ -137,7 +137,8 @@ const (
 	ReasonResume = "maintenance"
 	// ReasonOutdated is for when a node comes back during a maintenance window or a rebalance. The
 	// node may still be serving vbuckets that were failed over or deleted while it was away. The
-	// janitor run only stops it from serving them, and repairs nothing else.
+	// janitor run stops it from serving them, and tries to complete pending flushes and deletions.
+	// It skips the repair of the buckets.
 	ReasonOutdated = "outdated copies"
 )
 

@@ -59,11 +59,12 @@ func (m *Mover) ShareWait(earlier map[string]workercmd.Copies, flushing []string
 	m.earlier, m.flushing = earlier, flushing
 }
 
-// earlierOf returns the state of the vbucket's active as it was passed to [Mover.ShareWait], which
-// lets the move wait for an older seqno.
+// earlierOf returns the state of the move's old active from the snapshot that [Mover.ShareWait] was
+// given. With that state, the move only waits until the writes in the snapshot are on disk, rather
+// than all writes.
 //
-// It returns the zero value unless all the disks involved are known to make progress, because
-// waiting for an older seqno wouldn't reveal a stalled disk.
+// That shorter wait wouldn't reveal a stalled disk. So earlierOf returns the zero value unless all
+// the move's disks are known to make progress.
 func (m *Mover) earlierOf(p Plan) (was workercmd.Copy) {
 	if len(exclude(p.persisting(), m.flushing...)) == 0 {
 		was = m.earlier[p.From].Copies[p.VB]

@@ -61,9 +61,10 @@ func (c *Control) doubtRecordsOf(ctx context.Context, doc store.BucketDoc) error
 	return c.Creator.DoubtTTLHistory(ctx, doc.Name)
 }
 
-// discardPendingWork keeps the manager from continuing any operation that an outdated store shows
-// as unfinished. The operation may have been completed or stopped after the store was copied, and
-// an operator may even have undone its effects since.
+// discardPendingWork keeps the manager from continuing a rebalance or failover that an outdated
+// store shows as unfinished. The operation may have been completed or stopped after the store was
+// copied, and an operator may even have undone its effects since.
+// [catalog.ClusterDocument.AfterRestore] lists what else is discarded.
 func (c *Control) discardPendingWork(ctx context.Context) error {
 	record, isRecorded, err := c.records.running(ctx)
 	if err == nil && isRecorded && record.Unfinished != nil {

@@ -23,7 +23,8 @@ func (o *Order) readmits() bool { return o.Plan == nil && !o.Kind.Rebuilds() }
 
 // rejoinAll restores missing replicas from the old copies on returning nodes, for this bucket and
 // the given later ones. It handles the buckets in parallel, so that a small one doesn't wait for a
-// large one to warm up.
+// large one to warm up. It does nothing if there are no later buckets, because this bucket's own
+// preparation does the same work.
 //
 // The result describes the diverged copies that were deleted in each later bucket. Errors in those
 // buckets are only logged, because the work is repeated before their moves.

@@ -62,9 +62,10 @@ type Workers interface {
 	// Interrupted returns when a node was last heard from before an outage that has since ended, or
 	// the zero time if that is unknown.
 	Interrupted(node string) time.Time
-	// Dropped is for a node on which Stop has failed with the given error. It returns the time
-	// after which the node's agent can no longer start a queued command, or the zero time if that
-	// is already so. It returns false if the node has no agent.
+	// Dropped returns the time by which a node's agent will have dropped its queued commands, or
+	// the zero time if it already has. Call it if Stop has failed on the node, because the agent
+	// may then still run those commands, and pass Stop's error. ok is false if the node has no
+	// agent.
 	Dropped(node string, err error) (at time.Time, ok bool)
 	// Create creates the bucket again on a node that has lost it.
 	Create(ctx context.Context, bucket, node string) error

@@ -11,11 +11,11 @@ import (
 // kernel to let data gather in the socket before it wakes the reader.
 
 const (
-	// gatherAfter is how many reads of a stream return without a delay, so that a short stream is
-	// never slowed down.
+	// A stream only gathers data once it has had more than gatherAfter reads, so that a short
+	// stream is never slowed down.
 	gatherAfter = 8
-	// After the first gatherAfter reads, each read waits until gatherSize bytes have arrived, but
-	// no longer than gatherTime.
+	// While a stream gathers data, each read waits for gatherSize bytes. After gatherTime, it
+	// accepts any amount.
 	gatherSize = readSize / 2
 	gatherTime = 5 * time.Millisecond
 )

@@ -176,9 +176,9 @@ func (t *tally) isSuspect(hash uint64, m mark) bool {
 		return true
 	}
 	was := t.earlier.open[hash]
-	// A key stays suspect unless it has changed since the previous comparison. An older version is
-	// no evidence of that: the version that differed may still follow in the stream, or may be a
-	// tombstone that has since been purged.
+	// The difference is confirmed unless the document has been written since the previous
+	// comparison. That includes a lower seqno than the one that differed then: the stream may not
+	// have reached that version yet, or it may be a tombstone that has since been purged.
 	return m.seqno < was.seqno || (m.seqno == was.seqno && m.kind == was.kind && m.expiry == was.expiry)
 }
 

@@ -13,9 +13,9 @@ import (
 // is damaged. Go skips such blocks, and Shearpin also converts other encodings, so a file that
 // works for the agent may not work for the daemon.
 
-// CheckPEM returns an error if the daemon would reject a PEM file with this content. Set isKey for
-// the file with the private key, and leave it false for a file of certificates. The error never
-// quotes the content.
+// CheckPEM returns an error if the daemon would reject the syntax of a PEM file with this content.
+// It doesn't check that the file holds a valid certificate or key. Set isKey for the file with the
+// private key, and leave it false for a file of certificates. The error never quotes the content.
 func CheckPEM(text []byte, isKey bool) error {
 	lines := strings.Split(string(text), "\n")
 	for i, line := range lines {
