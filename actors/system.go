@@ -17,7 +17,7 @@ import (
 // one at a time and only uses a goroutine while there is work.
 //
 // Processes have Erlang's links, monitors and exit signals, which don't fit the lifecycle of
-// Proto.Actor's actors. So a process is not implemented as an actor. The files proto*.go make it
+// Proto.Actor's actors. That is why a process is a type of its own. The files proto*.go make it
 // look like one to real actors.
 
 // Dispatcher runs the mailboxes of a system. Schedule must return before fn runs: senders call it
