@@ -123,12 +123,17 @@ func TestFailedOverNodeLosesNoWritesFromClientsWithStaleMaps(t *testing.T) {
 	pc := newProcessCluster(t)
 	pc.idle()
 	pc.complete(firstThree)
-	work := pc.startDurableWriters()
-	pc.moreWrites(work, 100)
+	// The replicas catch up before the kill, so the node can only diverge by accepting later writes.
+	before := pc.startDurableWriters()
+	pc.moreWrites(before, 100)
+	acked := before.end()
+	_, err := pc.command("verify", bucketName)
+	require.NoError(t, err)
 	n := pc.nodes[1]
 	n.kill()
-	_, err := pc.command("failover", n.name)
+	_, err = pc.command("failover", n.name)
 	require.NoError(t, err)
+	work := pc.startDurableWriters()
 	pc.moreWrites(work, 100)
 
 	stale := startStaleClient(n.endpoint())
@@ -140,7 +145,8 @@ func TestFailedOverNodeLosesNoWritesFromClientsWithStaleMaps(t *testing.T) {
 	pc.complete(firstThree)
 	pc.moreWrites(work, 100)
 	written, refused := stale.end()
-	acked := work.end()
+	acked += work.end()
+	pc.requireDurable(before)
 	pc.requireDurable(work)
 	for key, value := range written {
 		var content int

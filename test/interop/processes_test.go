@@ -436,7 +436,9 @@ func TestNodesComeAndGo(t *testing.T) {
 	require.NoError(t, err)
 	pc.complete("n0,n2")
 	pc.nodes[1].start()
-	_, err = pc.command("add-back", "n1")
+	// n1 was killed while clients wrote, so its disk may have changes that never reached a replica.
+	// requireDurable shows that discarding them loses no acknowledged write.
+	_, err = pc.command("add-back", "n1", "--discard-diverged")
 	require.NoError(t, err)
 	pc.complete(firstThree)
 
