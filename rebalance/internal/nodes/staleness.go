@@ -76,6 +76,10 @@ type bucketStaleness struct {
 	// rival is true once there is a sign that another manager is working on this bucket, and so may
 	// change its map.
 	rival bool
+	// warnings counts the signs that the store is outdated: calls of [Staleness.Invalidate], and
+	// checks that have found newer state on a node. If the count changes during a check, that check
+	// may have judged answers from before the sign.
+	warnings int
 }
 
 // PublishedOn returns the map of a bucket that a node gives to clients, a zero one if it has none.
@@ -209,7 +213,7 @@ func (s *Staleness) snapshot(bucket string) (staleness *bucketStaleness, before 
 	defer s.mu.Unlock()
 	staleness = &bucketStaleness{answered: map[string]bool{}}
 	if known := s.known[bucket]; known != nil {
-		staleness.compared, staleness.rival = known.compared, known.rival
+		staleness.compared, staleness.rival, staleness.warnings = known.compared, known.rival, known.warnings
 		maps.Copy(staleness.answered, known.answered)
 		if errors.As(known.hold, &before) {
 			delete(staleness.answered, before.Node)
@@ -234,14 +238,26 @@ func (s *Staleness) readStored(ctx context.Context, bucket string) (stored store
 
 // add caches the result of a check of a bucket. Other checks may have finished meanwhile, so it
 // merges the result with theirs.
+//
+// If there was a sign of an outdated store during the check, the check's answers may be obsolete,
+// and add ignores them. It still keeps a finding that a node has newer state than the store.
 func (s *Staleness) add(bucket string, staleness *bucketStaleness) {
+	foundNewer := errors.As(staleness.hold, new(*cluster.StoreOlderError))
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if known := s.known[bucket]; known != nil {
+	switch known := s.known[bucket]; {
+	case known == nil:
+		s.known[bucket] = staleness
+	case known.warnings == staleness.warnings:
 		staleness.compared = staleness.compared || known.compared
 		maps.Copy(staleness.answered, known.answered)
+		s.known[bucket] = staleness
+	case foundNewer:
+		known.hold = staleness.hold
 	}
-	s.known[bucket] = staleness
+	if foundNewer {
+		s.known[bucket].warnings++
+	}
 }
 
 // Trust records that the given nodes have passed [Staleness.Check] for a bucket, without querying
@@ -444,6 +460,7 @@ func (s *Staleness) Invalidate(bucket string) {
 	defer s.mu.Unlock()
 	if known := s.known[bucket]; known != nil {
 		known.answered, known.rival = map[string]bool{}, true
+		known.warnings++
 	}
 }
 
