@@ -12,8 +12,8 @@ import (
 // are dropped, that is, abandoned. The nodes may have completed them since, and repeating them
 // would delete new documents.
 //
-// But a node that has really missed one keeps its old documents. So this file logs each dropped
-// flush or deletion once, and lists it in the cluster's status for the operator.
+// But a node that has really missed one keeps its old documents. So each dropped flush or
+// deletion is logged, and listed in the cluster's status for the operator.
 
 // droppedRetention is how long an abandoned flush or deletion of a bucket stays in the cluster's
 // status.
@@ -27,8 +27,9 @@ func (e *Eraser) Forget(ctx context.Context, bucket string) error {
 		return err
 	}
 	// Add the entries to the dropped list before removing them from the pending list, so that a
-	// crash in between can't lose them.
-	if err := e.changeDropped(ctx, func(dropped []store.Erasure) []store.Erasure { return append(dropped, stored...) }); err != nil {
+	// crash in between can't lose them. They replace any that an interrupted call has added.
+	add := func(dropped []store.Erasure) []store.Erasure { return append(withoutBucket(dropped, bucket), stored...) }
+	if err := e.changeDropped(ctx, add); err != nil {
 		return err
 	}
 	return e.change(ctx, func(left []store.Erasure) []store.Erasure { return withoutBucket(left, bucket) })
@@ -44,6 +45,8 @@ func (e *Eraser) Dropped() []store.Erasure {
 
 // changeDropped edits the stored list of abandoned bucket flushes and deletions. It also logs and
 // timestamps the entries that are new, and removes those that have expired.
+//
+// It logs before it writes, so a crash or a failed write can repeat a log line, but can't lose one.
 func (e *Eraser) changeDropped(ctx context.Context, edit func([]store.Erasure) []store.Erasure) error {
 	e.writing.Lock()
 	defer e.writing.Unlock()

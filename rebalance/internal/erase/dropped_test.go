@@ -1,7 +1,11 @@
 package erase_test
 
 import (
+	"context"
+	"errors"
+	"fmt"
 	"log/slog"
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -35,4 +39,43 @@ func TestADroppedErasureIsListedForSevenDays(t *testing.T) {
 		assert.Empty(t, next.Dropped())
 		assert.Len(t, next.Left(), 1, "a pending erasure never expires")
 	})
+}
+
+var errStoreDown = errors.New("the store is down")
+
+// failingStore fails one write, after letting a number of others through.
+type failingStore struct {
+	store.Store
+	untilFailure int
+}
+
+func (s *failingStore) CompareAndSet(ctx context.Context, key string, value []byte, revision uint64) (uint64, error) {
+	s.untilFailure--
+	if s.untilFailure == 0 {
+		return 0, errStoreDown
+	}
+	return s.Store.CompareAndSet(ctx, key, value, revision)
+}
+
+// Forget writes to the store twice, and is called again if either write fails.
+func TestADroppedErasureIsListedOnceIfAWriteFails(t *testing.T) {
+	for failing := 1; failing <= 2; failing++ {
+		t.Run(fmt.Sprint("write ", failing), func(t *testing.T) {
+			faulty := &failingStore{Store: store.NewMemory()}
+			buckets, err := store.NewBuckets(t.Context(), faulty)
+			require.NoError(t, err)
+			var log strings.Builder
+			eraser := erase.New(erase.Options{Buckets: buckets, Log: slog.New(slog.NewTextHandler(&log, nil))})
+			for _, bucket := range []string{"dropped", "pending"} {
+				require.NoError(t, eraser.Begin(t.Context(), store.Erasure{Bucket: bucket, Nodes: []string{"n2"}}))
+			}
+
+			faulty.untilFailure = failing
+			require.ErrorIs(t, eraser.Forget(t.Context(), "dropped"), errStoreDown)
+			require.NoError(t, eraser.Forget(t.Context(), "dropped"))
+			assert.Len(t, eraser.Dropped(), 1)
+			assert.Len(t, eraser.Left(), 1)
+			assert.Contains(t, log.String(), "erasure_not_resumed")
+		})
+	}
 }
