@@ -318,12 +318,16 @@ func (m *orchestratorMachine) handleJanitorDone(err error) (effects []orchestrat
 
 // next starts the queued janitor run, if there is one and it may start.
 func (m *orchestratorMachine) next() []orchestratorEffect {
-	if m.outdated && m.isMoving() && !m.janitorRunning {
+	hasNothingElse := m.state == cluster.Idle && m.rerun == ""
+	if m.outdated && (m.isMoving() || hasNothingElse) && !m.janitorRunning {
 		m.janitorRunning, m.outdated = true, false
 		return []orchestratorEffect{runJanitor{Reason: janitor.ReasonOutdated}}
 	}
 	if m.state != cluster.Idle || m.janitorRunning || m.rerun == "" {
 		return nil
+	}
+	if m.rerunOf == nil {
+		m.outdated = false // a run for all buckets also handles outdated copies
 	}
 	run := runJanitor{m.rerun, m.rerunOf}
 	m.janitorRunning, m.rerun = true, ""
