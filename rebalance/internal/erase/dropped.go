@@ -28,7 +28,9 @@ func (e *Eraser) Forget(ctx context.Context, bucket string) error {
 	}
 	// Add the entries to the dropped list before removing them from the pending list, so that a
 	// crash in between can't lose them. They replace any that an interrupted call has added.
-	add := func(dropped []store.Erasure) []store.Erasure { return append(withoutBucket(dropped, bucket), stored...) }
+	add := func(dropped []store.Erasure) []store.Erasure {
+		return append(withoutBucket(dropped, bucket), stored...)
+	}
 	if err := e.changeDropped(ctx, add); err != nil {
 		return err
 	}

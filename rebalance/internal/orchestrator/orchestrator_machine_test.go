@@ -273,15 +273,15 @@ func TestJanitorHandlesOutdatedCopiesDuringRebalance(t *testing.T) {
 
 // In a maintenance window, no periodic run would make up for a dropped one.
 func TestAQueuedRunForOutdatedCopiesOutlastsTheRebalance(t *testing.T) {
-	outdated := []orchestratorEffect{runJanitor{Reason: janitor.ReasonOutdated}}
+	wantDemotion := []orchestratorEffect{runJanitor{Reason: janitor.ReasonOutdated}}
 	for outcome, want := range map[cluster.Outcome][]orchestratorEffect{
-		cluster.Complete: outdated,
+		cluster.Complete: wantDemotion,
 		cluster.Failed:   {runJanitor{Reason: reasonFailed}}, // a full run also handles the outdated copies
 	} {
 		m := newOrchestratorMachine()
 		m.setMaintenance(true)
 		m.start(1, "r1")
-		assert.Equal(t, outdated, m.wantJanitor(0, janitor.ReasonOutdated))
+		assert.Equal(t, wantDemotion, m.wantJanitor(0, janitor.ReasonOutdated))
 		assert.Empty(t, m.wantJanitor(0, janitor.ReasonOutdated), "a second node returns")
 		assert.Empty(t, m.handleRebalanceEnd("r1", outcome))
 		assert.Equal(t, want, m.handleJanitorDone(nil))
