@@ -65,6 +65,7 @@ var releasedAlerts = map[string]string{
 	"1.0": "17deb252a1b62864",
 	"1.1": "96a6ea5938edb83d",
 	"1.2": "96a6ea5938edb83d",
+	"1.3": "dad62ac6f99e37aa",
 }
 
 // UpgradeAlerts replaces an earlier release's alerts in a cluster's folder, unless they have been
