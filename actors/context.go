@@ -21,6 +21,9 @@ type Context struct {
 // Self returns this process.
 func (c *Context) Self() *PID { return c.self }
 
+// Parent returns the process that started this one with StartLink, or nil if there is none.
+func (c *Context) Parent() *PID { return c.self.parent.Load() }
+
 // System returns the system of this process.
 func (c *Context) System() *System { return c.self.sys }
 

@@ -31,7 +31,8 @@ type Dispatcher interface {
 type Options struct {
 	// Clock provides the time and timers. Nil means RealClock.
 	Clock Clock
-	// Logger gets the processes' logs and crashes. Nil discards them.
+	// Logger gets the processes' logs and crashes. Nil discards them, except that a supervisor
+	// without a parent reports to slog.Default() if it gives up.
 	Logger *slog.Logger
 	// Dispatcher runs the mailboxes. Nil runs each mailbox that has messages in a goroutine, and
 	// keeps a few goroutines for reuse until the system is closed.

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/shearpin/shearpin/actors"
+	"github.com/shearpin/shearpin/actors/task"
 )
 
 // supervisor is the process that runs the state machine. It traps exits, and only blocks while
@@ -344,7 +345,7 @@ func (s *supervisor) publish(c *actors.Context, e *Event) {
 	if s.spec.Events != nil {
 		s.spec.Events.Publish(*e)
 	}
-	level, msg := slog.LevelDebug, e.Kind.String()
+	log, level, msg := s.spec.Log, slog.LevelDebug, e.Kind.String()
 	switch e.Kind {
 	case ChildStarted:
 		if e.Incarnation > 1 {
@@ -358,15 +359,18 @@ func (s *supervisor) publish(c *actors.Context, e *Event) {
 		level = slog.LevelInfo
 	case GaveUp:
 		level, msg = slog.LevelWarn, "supervisor_gave_up"
+		if c.Parent() == nil { // nothing will restart the tree
+			log = task.LogOrDefault(log)
+		}
 	case AutoShutdownBegun:
 		level = slog.LevelInfo
 	}
-	if s.spec.Log.Enabled(context.Background(), level) {
-		s.log(e, level, msg)
+	if log.Enabled(context.Background(), level) {
+		logEvent(log, e, level, msg)
 	}
 }
 
-func (s *supervisor) log(e *Event, level slog.Level, msg string) {
+func logEvent(log *slog.Logger, e *Event, level slog.Level, msg string) {
 	attrs := []slog.Attr{
 		slog.String("part", "supervisor"), slog.String("supervisor", e.Supervisor), slog.String("child", e.ID),
 		slog.Int("incarnation", e.Incarnation),
@@ -374,7 +378,7 @@ func (s *supervisor) log(e *Event, level slog.Level, msg string) {
 	if e.Reason != nil {
 		attrs = append(attrs, slog.Any("err", e.Reason))
 	}
-	s.spec.Log.LogAttrs(context.Background(), level, msg, attrs...) //nolint:sloglint // one of the fixed names above
+	log.LogAttrs(context.Background(), level, msg, attrs...) //nolint:sloglint // one of the fixed names above
 }
 
 // lingeringSet holds the dead children that still have a callback or goroutine running. They are

@@ -15,13 +15,29 @@ import (
 // If log is nil, the returned logger discards everything.
 func GuardLog(log *slog.Logger) *slog.Logger {
 	if log == nil {
-		return slog.New(slog.DiscardHandler)
+		return slog.New(absentHandler{slog.DiscardHandler})
 	}
-	if _, isGuarded := log.Handler().(guardedHandler); isGuarded {
+	switch log.Handler().(type) {
+	case guardedHandler, absentHandler:
 		return log
 	}
 	return slog.New(guardedHandler{log.Handler(), new(sync.Once)})
 }
+
+// LogOrDefault returns log, or slog.Default() if log stems from a call of [GuardLog] with nil. It
+// is for a failure that would otherwise go unnoticed in a program that has configured no logger.
+func LogOrDefault(log *slog.Logger) *slog.Logger {
+	if _, isAbsent := log.Handler().(absentHandler); isAbsent {
+		return GuardLog(slog.Default()) //nolint:forbidigo // the last resort
+	}
+	return log
+}
+
+// absentHandler discards everything. Unlike slog.DiscardHandler, it isn't the program's choice.
+type absentHandler struct{ slog.Handler }
+
+func (h absentHandler) WithAttrs([]slog.Attr) slog.Handler { return h }
+func (h absentHandler) WithGroup(string) slog.Handler      { return h }
 
 type guardedHandler struct {
 	inner      slog.Handler
