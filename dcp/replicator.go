@@ -34,6 +34,13 @@ func (r Replication) Supervisor() string { return "link " + r.Name() }
 // ConnectionSupervisor returns the name of the supervisor of the two connections.
 func (r Replication) ConnectionSupervisor() string { return "connections " + r.Name() }
 
+// ReplicationOf returns the replication whose process an event is about. It returns false for any
+// other process.
+func ReplicationOf(e supervisor.Event) (Replication, bool) {
+	r, ok := e.Tag.(Replication)
+	return r, ok
+}
+
 // If the connections crash more often than this, the replication gives up.
 const (
 	connRestarts      = 3
@@ -59,10 +66,10 @@ func replicationSpec(env *replicationEnv) supervisor.Spec {
 		Log:       env.log,
 		Events:    env.tree,
 		Children: []supervisor.ChildSpec{
-			{ID: ProducerConnectionID, Start: func(c *actors.Context) (*actors.PID, error) {
+			{ID: ProducerConnectionID, Tag: env.replication, Start: func(c *actors.Context) (*actors.PID, error) {
 				return c.StartLink(&producerConn{env: env}, actors.WithKind(ProducerConnectionID))
 			}},
-			{ID: ConsumerConnectionID, Start: func(c *actors.Context) (*actors.PID, error) {
+			{ID: ConsumerConnectionID, Tag: env.replication, Start: func(c *actors.Context) (*actors.PID, error) {
 				return c.StartLink(newConsumerConn(env), actors.WithKind(ConsumerConnectionID))
 			}},
 		},
@@ -74,16 +81,19 @@ func replicationSpec(env *replicationEnv) supervisor.Spec {
 		Log:       env.log,
 		Events:    env.tree,
 		Children: []supervisor.ChildSpec{
-			{ID: ReplicatorID, Start: func(c *actors.Context) (*actors.PID, error) {
+			{ID: ReplicatorID, Tag: env.replication, Start: func(c *actors.Context) (*actors.PID, error) {
 				pid, err := c.StartLink(newReplicator(env), actors.WithKind(ReplicatorID))
 				if err == nil {
 					env.replicator.Store(pid)
 				}
 				return pid, err
 			}},
-			{ID: "connection supervisor", Type: supervisor.TypeSupervisor, Start: func(c *actors.Context) (*actors.PID, error) {
-				return c.StartLink(supervisor.New(connections), actors.WithKind("supervisor"))
-			}},
+			{
+				ID: "connection supervisor", Tag: env.replication, Type: supervisor.TypeSupervisor,
+				Start: func(c *actors.Context) (*actors.PID, error) {
+					return c.StartLink(supervisor.New(connections), actors.WithKind("supervisor"))
+				},
+			},
 		},
 	}
 }
@@ -93,6 +103,7 @@ func replicationSpec(env *replicationEnv) supervisor.Spec {
 func replicationChild(env *replicationEnv) supervisor.ChildSpec {
 	return supervisor.ChildSpec{
 		ID:      env.replication.Name(),
+		Tag:     env.replication,
 		Restart: supervisor.Temporary,
 		Type:    supervisor.TypeSupervisor,
 		Start: func(c *actors.Context) (*actors.PID, error) {

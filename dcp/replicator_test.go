@@ -118,6 +118,22 @@ func TestAPlannedStopLetsHandshakesFinish(t *testing.T) {
 }
 
 // A connection process that is stuck is abandoned after answerLimit.
+func TestSupervisorEventsNameTheirReplication(t *testing.T) {
+	withScriptedCluster(t, nil, func(s *scriptedCluster) {
+		s.up(1)
+		synctest.Wait()
+		want, tagged := Replication{Bucket: "orders", Producer: "n0", Consumer: "n1"}, []string{}
+		for len(s.tree.C()) > 0 {
+			e := s.event()
+			if replication, ok := ReplicationOf(e); ok {
+				assert.Equal(s.t, want, replication)
+				tagged = append(tagged, e.ID)
+			}
+		}
+		assert.Equal(s.t, []string{ReplicatorID, ProducerConnectionID, ConsumerConnectionID, "connection supervisor", want.Name()}, tagged)
+	})
+}
+
 func TestCallToStuckConnectionStillReturns(t *testing.T) {
 	h := newReplicatorHarness(t)
 	h.open()

@@ -119,9 +119,8 @@ func (m *controllerActor) start(c actor.Context) {
 // supervised watches the processes of the replication into the new node. It does no harm if they
 // are dead by now.
 func (m *controllerActor) supervised(c actor.Context, e supervisor.Event) {
-	replication := dcp.Replication{Bucket: "orders", Producer: "old", Consumer: "new"}
-	isOurs := e.Supervisor == replication.Supervisor() || e.Supervisor == replication.ConnectionSupervisor()
-	if e.Kind != supervisor.ChildStarted || !isOurs {
+	replication, ok := dcp.ReplicationOf(e)
+	if !ok || replication.Consumer != "new" || e.Kind != supervisor.ChildStarted {
 		return
 	}
 	switch {

@@ -5,8 +5,8 @@
 //
 // # A tree
 //
-// A [Spec] describes a supervisor, and a [ChildSpec] each of its children. [Worker] and [Sub] build
-// the common kinds of ChildSpec:
+// A [Spec] describes a supervisor, and a [ChildSpec] each of its children. [Worker], [Func] and
+// [Sub] build the common kinds of ChildSpec:
 //
 //	spec := supervisor.Spec{
 //		Name:     "replication",
@@ -63,7 +63,8 @@
 //
 // [Actor] turns any *actor.Props into a child. The actor then gets features that Proto.Actor lacks:
 // RestForOne, ordered start and stop, a restart limit that escalates, a shutdown timeout, and its
-// panic as the exit reason.
+// panic as the exit reason. [ActorTemplate] does the same for dynamic children, and gives each a
+// name of its own.
 //
 // # What differs from OTP
 //
@@ -76,6 +77,7 @@
 //     which child it gave up on, and why. The same goes for a failed start.
 //   - A supervisor that is told to end in the middle of a restart does not finish the
 //     restart first.
+//   - A dynamic child is not restarted if a newer child has taken its registered name meanwhile.
 //   - An exit signal from a child that is still alive is ignored; it does not count as
 //     the child's death.
 package supervisor

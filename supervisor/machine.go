@@ -289,7 +289,7 @@ func (m *machine) handleStarted(c *child, pid *actors.PID) {
 // handleStartFailure handles the failure of the current start.
 func (m *machine) handleStartFailure(c *child, err error) {
 	j := m.job
-	if errors.Is(err, actors.ErrIgnore) && !errors.As(err, new(*actors.PanicError)) {
+	if (errors.Is(err, actors.ErrIgnore) && !errors.As(err, new(*actors.PanicError))) || m.isReplaced(err) {
 		m.publish(ChildIgnored, c, nil)
 		j.starts = j.starts[1:]
 		m.enter(c)
@@ -310,6 +310,14 @@ func (m *machine) handleStartFailure(c *child, err error) {
 		}
 		m.retryLater(c, err, wait)
 	}
+}
+
+// isReplaced reports whether a dynamic child's restart has failed because another child has its
+// registered name. A caller has then started the child anew while it was down, so the restart isn't
+// needed, and could never succeed.
+func (m *machine) isReplaced(err error) bool {
+	taken, ok := err.(*actors.AlreadyStartedError) //nolint:errorlint // as the start returned it, not as a part of another failure
+	return ok && m.isDynamic() && m.job.kind == jobRestart && m.children.byPID[taken.PID] != nil
 }
 
 // startFailure returns the error that StartChild, StartChildWith or RestartChild reports for a
@@ -423,6 +431,7 @@ func (m *machine) publish(kind EventKind, c *child, reason error) {
 	e.PID = c.pid
 	e.Incarnation = c.incarnation
 	e.Reason = reason
+	e.Tag = c.spec.Tag
 }
 
 // request handles an API call that starts, stops, restarts or deletes a child. It must only be

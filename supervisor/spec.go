@@ -118,7 +118,8 @@ type Spec struct {
 	// Children are started in this order and stopped in reverse. If one fails to start, the others
 	// are stopped and the supervisor's start fails with a *StartError.
 	Children []ChildSpec
-	// Log gets a line per event; nil means the actor system's logger.
+	// Log gets a line per event; nil means the actor system's logger. If there is none either, a
+	// supervisor without a parent reports to slog.Default() that it gives up.
 	Log *slog.Logger
 	// Events receives the events; may be nil. If the system has an ActorSystem, they also appear on
 	// its EventStream.
@@ -146,6 +147,9 @@ type ChildSpec struct {
 	Type ChildType
 	// Significant children can trigger AutoShutdown. They must not be permanent.
 	Significant bool
+	// Tag is passed on in the child's events, to tell subscribers what the child works on. Use a
+	// comparable value, or comparing those events panics.
+	Tag any
 }
 
 // Worker describes a permanent child. The function fresh is called for every start, and must return
@@ -187,6 +191,24 @@ func Template[A any](id string, fresh func(arg A) actors.Process, opts ...actors
 			return nil, &ArgumentError{ID: id, Arg: arg}
 		}
 		return c.StartLink(fresh(a), opts...)
+	}}
+}
+
+// ActorTemplate describes the permanent children of a SimpleOneForOne supervisor, which are actors
+// of Proto.Actor, as with [Actor]. The argument of StartChildWith is the child's registered name,
+// and so the key of its journal if it is persistent. For every start, the function props is called
+// with that name.
+//
+// StartChildWith fails with an *actors.AlreadyStartedError, which has the PID, if a child already
+// has the name. It fails with an *ArgumentError if its argument is not a string, or is empty.
+func ActorTemplate(id string, props func(name string) *actor.Props, opts ...actors.StartOption) ChildSpec {
+	opts = slices.Clip(append([]actors.StartOption{actors.WithKind("actor")}, opts...))
+	return ChildSpec{ID: id, StartWith: func(c *actors.Context, arg any) (*actors.PID, error) {
+		name, _ := arg.(string)
+		if name == "" {
+			return nil, &ArgumentError{ID: id, Arg: arg}
+		}
+		return c.StartLink(actors.FromProps(props(name)), append(opts, actors.WithName(name))...)
 	}}
 }
 
@@ -341,7 +363,8 @@ func (e *GaveUpError) Error() string {
 
 func (e *GaveUpError) Unwrap() error { return e.Err }
 
-// ArgumentError means that the argument of StartChildWith is not of the template's type.
+// ArgumentError means that the argument of StartChildWith is not of the template's type, or is an
+// empty name.
 type ArgumentError struct {
 	// ID is the template's ID.
 	ID  string
@@ -349,6 +372,9 @@ type ArgumentError struct {
 }
 
 func (e *ArgumentError) Error() string {
+	if e.Arg == "" {
+		return fmt.Sprintf("child %q cannot be started with an empty string", e.ID)
+	}
 	return fmt.Sprintf("child %q cannot be started with a %T", e.ID, e.Arg)
 }
 
@@ -389,4 +415,6 @@ type Event struct {
 	// Incarnation counts the child's successful starts under this supervisor.
 	Incarnation int
 	Reason      error
+	// Tag is the child's [ChildSpec.Tag].
+	Tag any
 }

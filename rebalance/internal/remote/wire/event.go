@@ -117,9 +117,10 @@ func EncodeEvent(event any, errs *errdata.Codecs) (line Event, ok bool) {
 	case StateSet:
 		line = Event{Kind: stateSet, At: e.At, Bucket: e.Bucket, Consumer: e.Node, Copy: &e.CopyState}
 	case supervisor.Event:
-		line = Event{Kind: processChanged, At: e.At, Reason: errs.Encode(e.Reason), Process: &Process{
-			Kind: e.Kind, Supervisor: e.Supervisor, ID: e.ID, Incarnation: e.Incarnation,
-		}}
+		replication, _ := dcp.ReplicationOf(e)
+		line = replicationEvent(processChanged, replication, e.At)
+		line.Reason = errs.Encode(e.Reason)
+		line.Process = &Process{Kind: e.Kind, Supervisor: e.Supervisor, ID: e.ID, Incarnation: e.Incarnation}
 	default:
 		return Event{}, false
 	}
@@ -156,9 +157,13 @@ func (e *Event) Decode(errs *errdata.Codecs) any {
 		}
 	case processChanged:
 		if p := e.Process; p != nil {
-			return supervisor.Event{
+			event := supervisor.Event{
 				At: e.At, Kind: p.Kind, Supervisor: p.Supervisor, ID: p.ID, Incarnation: p.Incarnation, Reason: errs.Decode(e.Reason),
 			}
+			if link != (dcp.Replication{}) {
+				event.Tag = link
+			}
+			return event
 		}
 	}
 	return nil

@@ -67,6 +67,7 @@ func TestEventsRoundTrip(t *testing.T) {
 			VB: 1, State: mcbp.VBucketActive, Topology: [][]string{{"n1", ""}},
 		}, At: at},
 		supervisor.Event{At: at, Kind: supervisor.ChildExited, Supervisor: "orders on n1", ID: "agent", Incarnation: 2, Reason: crash},
+		supervisor.Event{At: at, Kind: supervisor.ChildStarted, Supervisor: link.Supervisor(), ID: dcp.ReplicatorID, Tag: link},
 	} {
 		line, ok := EncodeEvent(event, errs)
 		require.True(t, ok)
