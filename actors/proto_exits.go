@@ -62,7 +62,7 @@ func sharedIn(system *actor.ActorSystem) *sharedState {
 	process, found := system.ProcessRegistry.GetLocal(ExitReasons)
 	if !found {
 		s := &sharedState{system: system, places: map[string]int{}}
-		s.journals.byName = map[string]map[*journalClaim]bool{}
+		s.journals.byName, s.journals.byKey = map[string]map[*journalClaim]bool{}, map[string]keyUse{}
 		system.ProcessRegistry.Add(s, ExitReasons)
 		process, _ = system.ProcessRegistry.GetLocal(ExitReasons) // another system may have been faster
 	}

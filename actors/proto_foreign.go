@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"log/slog"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -26,7 +27,16 @@ import (
 //
 // Proto.Actor never restarts the actor. Any panic, including one in Started, Stopping or Stopped,
 // stops the actor and becomes the exit reason, as a [*PanicError]. The actor supervises its own
-// children as usual.
+// children as usual, except that a child that panics while it is stopping is not restarted.
+//
+// The process exits when the actor has stopped, but no later than 5 s after a panic. If the actor
+// has stopped itself, or was stopped through Proto.Actor, the process waits at most 1 min for the
+// actor's children. An actor that is still stopping then counts towards [System.Lingering].
+//
+// # Routers
+//
+// When a pool is poisoned, its routees first handle their mailboxes. A pool exits when its last
+// routee has terminated, with that routee's panic if there was one, and otherwise with [Normal].
 //
 // # Messages
 //
@@ -40,15 +50,20 @@ import (
 //
 // # Persistence
 //
-// Give the process a name if the actor uses Proto.Actor's persistence plugin. The key of the
-// actor's journal is the system's NamePrefix followed by "name", or by "name/child" for a child.
-// Without a name, the key changes with each start, and a warning is logged once for each type of
-// actor.
+// An actor that uses Proto.Actor's persistence plugin can only be spawned if its process has a
+// name; otherwise the process fails. The key of the actor's journal is the system's NamePrefix
+// followed by "name", or by "name/child" for a child. If another process's actor has that key, the
+// spawn fails with actor.ErrNameExists.
+//
+// After a panic, the actor's state may be half changed. So PersistSnapshot then stores nothing
+// while the actor stops or restarts.
 //
 // After a restart, an old actor must not write to a journal that the new actor has replayed. Three
 // rules ensure this:
 //
-//   - The new process waits for the old persistent actors to stop.
+//   - The new process waits for the old persistent actors to stop. If it has a parent, the start
+//     returns after 1 s of that, and the process goes on waiting, with its messages queued. The
+//     init timeout still applies, and what would have failed the start becomes the exit reason.
 //   - If an old actor has handled Stopping but its children don't stop, the new process waits only
 //     5 s, or half of the init timeout if that is shorter. The old actor never gets Stopped.
 //   - A continuation of ReenterAfter is dropped if its persistent actor has stopped and the process
@@ -73,18 +88,23 @@ type actorProcess struct {
 	target      actor.Process
 	// mailbox is nil if the props spawn something other than a plain actor, such as a router.
 	mailbox *actorMailbox
-	// unsupported is set if the mailbox aborted the spawn because this version of Proto.Actor is
-	// not supported.
-	unsupported error
+	// routing is nil unless they spawn a router.
+	routing *routing
+	// spawning maps the ID of each actor that is being spawned to its [spawnAttempt].
+	spawning sync.Map
+	// isAwaited means that the process was asked to stop by its parent or by [PID.Stop], which have
+	// their own timeouts. Only the callbacks use it.
+	isAwaited bool
 	// backlog counts the messages from Proto.Actor that are queued in this wrapper on their way to
-	// the wrapped actor, plus one until Init returns. Senders may bypass the wrapper only while
+	// the wrapped actor, plus one until it has started. Senders may bypass the wrapper only while
 	// backlog is 0, so that they don't overtake those messages.
 	backlog atomic.Int64
 
-	// started and stopped are closed by the actor's goroutine.
+	// started is closed when the actor has handled Started, or has failed before that. stopped is
+	// closed when it has terminated.
 	started, stopped   chan struct{}
 	starting, stopping sync.Once
-	// failure is the actor's first panic. stopReason is the reason that was given with the first
+	// failure is the actor's first crash. stopReason is the reason that was given with the first
 	// request to stop the actor.
 	failure, stopReason atomic.Pointer[error]
 	failedToStart       atomic.Bool
@@ -94,18 +114,77 @@ type actorProcess struct {
 	calls sync.Map
 }
 
-type actorStopped struct{}
+// An [actorProcess] sends itself these messages.
+type (
+	// lateStart continues a start that has to wait for journals. The channel is closed when they
+	// are free.
+	lateStart    struct{ journalsFree <-chan struct{} }
+	stopActor    struct{}
+	actorStopped struct{}
+	// stopOverdue means that the actor has taken too long to stop.
+	stopOverdue struct{}
+)
+
+const (
+	// maxParentWait is how long a start that waits for journals may block the parent. A supervisor
+	// restarts no other child meanwhile.
+	maxParentWait = time.Second
+	// crashStopTimeout is how long an actor may take to stop after a crash. It equals the time that
+	// a supervisor gives a worker to stop.
+	crashStopTimeout = 5 * time.Second
+	// childrenStopTimeout is how long an actor's children may take to stop if nothing else limits
+	// that. It is generous, because nothing has failed.
+	childrenStopTimeout = time.Minute
+)
 
 func (ap *actorProcess) Init(c *Context) error {
 	ap.bridge = c.System().ensureBridge()
 	if ap.adapter = ap.expose(c.self); ap.adapter == nil {
 		return c.self.Reason() // it was killed at once
 	}
+	claims := ap.shared.journals.inheritedBy(ap.registeredName())
+	if len(claims) == 0 {
+		return ap.startActor(c)
+	}
+	free, overdue := make(chan struct{}), make(chan struct{})
+	c.Go(func(life context.Context) any {
+		if ap.awaitJournals(life, claims) {
+			close(free)
+		}
+		return nil
+	})
+	if c.Parent() != nil {
+		defer c.Clock().AfterFunc(maxParentWait, func() { close(overdue) }).Stop()
+	}
+	select {
+	case <-free:
+		return ap.startActor(c)
+	case <-overdue:
+		c.Continue(lateStart{free})
+		return nil
+	case <-c.self.Done():
+		return c.self.Reason()
+	}
+}
+
+// startLate finishes the start after Init has returned. The process doesn't trap exits yet, so its
+// supervisor can stop it without delay.
+func (ap *actorProcess) startLate(c *Context, journalsFree <-chan struct{}) error {
+	if p := c.self; ap.initTimeout > 0 {
+		defer c.Clock().AfterFunc(ap.initTimeout-maxParentWait, func() { p.exit(ErrInitTimeout) }).Stop()
+	}
+	select {
+	case <-journalsFree:
+		return ap.startActor(c)
+	case <-c.self.Done():
+		return c.self.Reason()
+	}
+}
+
+// startActor spawns the actor, and waits until it has handled Started.
+func (ap *actorProcess) startActor(c *Context) error {
 	c.TrapExits()
 	life := c.self.lifetime()
-	if err := ap.awaitJournals(life); err != nil {
-		return err
-	}
 	if err := ap.spawn(); err != nil {
 		return err
 	}
@@ -126,58 +205,24 @@ func (ap *actorProcess) Init(c *Context) error {
 		ap.backlog.Add(-1)
 		return nil // the start has succeeded, even if the actor has exited since
 	}
-	select { // a failed start leaves nothing behind
+	ap.target.Stop(ap.pid)
+	overdue := make(chan struct{})
+	defer c.Clock().AfterFunc(ap.stopTimeoutInStart(), func() { close(overdue) }).Stop()
+	select { // a failed start leaves nothing behind, unless the actor hangs
 	case <-ap.stopped:
+	case <-overdue:
 	case <-life.Done():
 	}
 	return ap.reason()
 }
 
-// spawn starts the actor with the props that the user supplied, changed in two ways. The mailbox is
-// wrapped in an [actorMailbox], which observes the actor. And the persistence plugin is given the
-// name of the process as the key of the journal.
-func (ap *actorProcess) spawn() (err error) {
-	props, err := ap.addPersistenceHooks(ap.props)
-	if err != nil {
-		return err
+// stopTimeoutInStart returns how long a start waits for actors that are stopping: those of the
+// previous process, or its own after a crash. It is at most half of the init timeout.
+func (ap *actorProcess) stopTimeoutInStart() time.Duration {
+	if ap.initTimeout < 0 {
+		return crashStopTimeout
 	}
-	newMailbox, err := mailboxOf(props)
-	if err != nil {
-		return err
-	}
-	props.Configure(actor.WithGuardian(nil), actor.WithMailbox(func() actor.Mailbox {
-		return &actorMailbox{Mailbox: newMailbox(), owner: ap}
-	}))
-	ap.id = ap.shared.nextID()
-	ap.parent, _ = ap.actors.ProcessRegistry.Add(parent{ap}, "parent"+ap.id)
-	defer func() {
-		if ap.target == nil { // an error, or a panic in the producer or in OnInit
-			ap.unregister()
-		}
-		if ap.unsupported != nil {
-			_, err = recover(), ap.unsupported
-		}
-	}()
-	if ap.pid, err = propsSpawner()(ap.actors, ap.id, props, spawner{actor.NewRootContext(ap.actors, nil), ap.parent}); err == nil {
-		ap.target = ap.process(ap.pid)
-	}
-	return err
-}
-
-// unregister removes what a failed spawn has left in the registry.
-func (ap *actorProcess) unregister() {
-	ap.actors.ProcessRegistry.Remove(ap.parent)
-	ap.actors.ProcessRegistry.Remove(ap.actors.NewLocalPID(ap.id))
-}
-
-// propsSpawner returns a function that spawns an actor with the spawn function of its props.
-// Proto.Actor exposes that spawn function only to middleware.
-func propsSpawner() (spawn actor.SpawnFunc) {
-	new(actor.Props).Configure(actor.WithSpawnMiddleware(func(next actor.SpawnFunc) actor.SpawnFunc {
-		spawn = next
-		return next
-	}))
-	return spawn
+	return min(crashStopTimeout, ap.initTimeout/2)
 }
 
 // await blocks until the actor has stopped. If the process that wraps the actor dies first, await
@@ -208,28 +253,55 @@ func (ap *actorProcess) hasStarted() bool {
 	}
 }
 
-// fail records a crash, and stops the actor. After a panic, fail runs while the frames that
-// panicked are still on the stack, so the [PanicError] can record them.
-func (ap *actorProcess) fail(failure *actor.Failure) {
-	reason := ErrGoexit
-	if failure.Reason != ErrGoexit {
-		reason = NewPanicError(failure.Reason)
+// crashReason converts what Proto.Actor has recovered. Call it while the frames that panicked are
+// still on the stack, so that the [PanicError] can record them.
+func crashReason(recovered any) error {
+	if recovered == ErrGoexit {
+		return ErrGoexit
 	}
-	if isRouter := failure.Who.Id == ap.id+"/router"; isRouter && !ap.hasStarted() {
-		ap.retryRouter(failure, reason)
+	return NewPanicError(recovered)
+}
+
+// fail records a crash of the actor, and stops the actor. It runs in the actor's goroutine.
+func (ap *actorProcess) fail(failure *actor.Failure) {
+	reason := crashReason(failure.Reason)
+	if ap.mailbox == nil {
+		ap.abort(reason) // stopping a router waits for this goroutine
 		return
 	}
-	if ap.failure.CompareAndSwap(nil, &reason) {
+	if ap.recordFailure(reason) {
 		ap.shared.record(failure.Who.Id, reason) // for watchers of the actor itself
 	}
+	ap.mailbox.handleCrash()
+}
+
+// abort makes the process stop its actor, and then exit with reason. Any goroutine may call it.
+func (ap *actorProcess) abort(reason error) {
+	ap.recordFailure(reason)
+	ap.adapter.process.Send(stopActor{})
+}
+
+// recordFailure reports whether this is the first failure, which is the exit reason.
+func (ap *actorProcess) recordFailure(reason error) bool {
+	isFirst := ap.failure.CompareAndSwap(nil, &reason)
 	if !ap.hasStarted() {
 		ap.failedToStart.Store(true)
+		ap.markStarted()
 	}
-	if ap.mailbox != nil {
-		ap.mailbox.handleCrash()
-		return
+	if isFirst {
+		ap.limitStop(crashStopTimeout)
 	}
-	ap.adapter.process.Exit(reason) // stopping a router waits for this goroutine, so leave that to the process
+	return isFirst
+}
+
+// limitStop makes the process exit after d, even if the actor hasn't stopped by then. Any goroutine
+// may call it, because SendAfter only uses what the process's lock guards.
+func (ap *actorProcess) limitStop(d time.Duration) {
+	ap.adapter.process.context.SendAfter(d, stopOverdue{})
+}
+
+func (ap *actorProcess) isStopping() bool {
+	return ap.stopReason.Load() != nil || ap.failure.Load() != nil || !ap.adapter.process.Alive()
 }
 
 func (ap *actorProcess) end() {
@@ -253,13 +325,27 @@ func (ap *actorProcess) send(message any) {
 		message = actor.WrapEnvelope(message) // wrap it, because a mailbox treats nil as an empty queue
 	case *actor.PoisonPill:
 		ap.stopReason.CompareAndSwap(nil, new(Shutdown))
-		ap.target.SendUserMessage(ap.pid, message)
+		if ap.routing != nil {
+			ap.routing.drain()
+		} else {
+			ap.target.SendUserMessage(ap.pid, message)
+		}
 		return
 	}
-	if ap.mailbox == nil {
-		ap.sendToRouter(message)
+	if ap.routing != nil && ap.isStopping() {
+		ap.reject(ap.pid, message)
 	} else {
 		ap.target.SendUserMessage(ap.pid, message)
+	}
+}
+
+// reject makes a dead letter of a message that no routee will handle. If the process is stopping, a
+// request is answered with the exit reason.
+func (ap *actorProcess) reject(to *actor.PID, message any) {
+	if ap.isStopping() {
+		ap.adapter.toDeadLetters(&letter{to: to, message: message})
+	} else {
+		ap.actors.DeadLetter.SendUserMessage(to, message)
 	}
 }
 
@@ -270,14 +356,27 @@ func (ap *actorProcess) halt(reason error) {
 }
 
 func (ap *actorProcess) HandleStop(_ *Context, reason error) error {
+	ap.isAwaited = true
 	ap.stopReason.CompareAndSwap(nil, &reason)
 	ap.send(&actor.PoisonPill{})
 	return nil
 }
 
-func (ap *actorProcess) HandleInfo(_ *Context, msg any) error {
+func (ap *actorProcess) HandleInfo(c *Context, msg any) error {
 	switch m := msg.(type) {
+	case lateStart:
+		return ap.startLate(c, m.journalsFree)
+	case stopActor:
+		ap.target.Stop(ap.pid)
 	case actorStopped:
+		return ap.reason()
+	case stopOverdue:
+		isOrphan := c.Parent() != nil && !c.Parent().Alive()
+		if ap.isAwaited && !isOrphan && ap.failure.Load() == nil {
+			return nil
+		}
+		c.Log().Warn("actor_not_stopped", slog.String("part", "process"),
+			slog.String("advice", "the process exits without waiting any longer; check whether the actor or a child of it hangs"))
 		return ap.reason()
 	case Exit: // the actor knows nothing of links
 		if m.Reason != Normal {

@@ -15,18 +15,34 @@ type actorContext interface {
 	actor.MessageInvoker
 }
 
-// actorMailbox wraps the mailbox of a supervised actor. The fields from context onwards may only be
-// used by the goroutine that runs the mailbox.
+// role is an actor's place below its process.
+type role uint8
+
+const (
+	descendant role = iota
+	supervised      // the actor that the process wraps
+	routee          // a child of a supervised pool
+)
+
+// actorMailbox wraps the mailbox of a supervised actor, or of one of its descendants. The fields
+// from context onwards may only be used by the goroutine that runs the mailbox.
 type actorMailbox struct {
 	actor.Mailbox
-	owner *actorProcess
+	owner   *actorProcess
+	attempt *spawnAttempt
 
 	context actorContext
-	stash   func() []any
+	role    role
+	// process is the actor's entry in the registry.
+	process actor.Process
+	// stash is nil unless the role is supervised.
+	stash func() []any
 	// watchers mirrors the actor's own list of watchers, which Proto.Actor does not expose.
 	watchers actor.PIDSet
 	// inHand is the message that is being handled. It stays set after a panic.
 	inHand any
+	// crash is the panic of a routee that has been neither restarted nor resumed since.
+	crash error
 	// stopping and stopped mean that the actor has begun and finished stopping. abandoned means
 	// that it crashed in between, so that Proto.Actor never finished stopping it.
 	stopping, stopped, abandoned bool
@@ -35,26 +51,45 @@ type actorMailbox struct {
 // RegisterHandlers implements actor.Mailbox.
 func (m *actorMailbox) RegisterHandlers(invoker actor.MessageInvoker, dispatcher actor.Dispatcher) {
 	context, ok := invoker.(actorContext)
-	if !ok || context.Parent() != m.owner.parent { // a router uses the same props for its routees
+	if !ok {
 		m.Mailbox.RegisterHandlers(invoker, dispatcher)
 		return
 	}
-	if m.stash, m.owner.unsupported = stashOf(context); m.owner.unsupported != nil {
-		panic(m.owner.unsupported) // there is no other way out of a spawn; actorProcess.spawn recovers
+	ap := m.owner
+	m.context, m.process = context, ap.process(context.Self())
+	switch {
+	case context.Parent() == ap.parent:
+		var err error
+		if m.stash, err = stashOf(context); err != nil {
+			m.attempt.refuse(context.Self(), err)
+		}
+		m.role, ap.mailbox = supervised, m
+	case ap.routing != nil && context.Parent().GetId() == ap.id+routerSuffix:
+		m.role = routee
 	}
-	m.context, m.owner.mailbox = context, m
 	m.Mailbox.RegisterHandlers(m, goexitDispatcher{dispatcher, m})
+}
+
+// PostSystemMessage implements actor.Mailbox. It catches the crash of a router that the actor is
+// spawning, because the actor is blocked in that spawn.
+func (m *actorMailbox) PostSystemMessage(message any) {
+	if failure, ok := message.(*actor.Failure); !ok || !m.owner.retryRouter(failure) {
+		m.Mailbox.PostSystemMessage(message)
+	}
 }
 
 // InvokeUserMessage implements actor.MessageInvoker.
 func (m *actorMailbox) InvokeUserMessage(message any) {
-	if m.stopped {
+	switch {
+	case m.role == supervised && (m.stopped || m.owner.failure.Load() != nil):
 		m.owner.adapter.toDeadLetters(&letter{to: m.context.Self(), message: message})
-		return
+	case !m.stopped:
+		m.inHand, m.crash = message, nil
+		m.context.InvokeUserMessage(message)
+		m.inHand = nil
+	case m.role == routee:
+		m.owner.reject(m.context.Self(), message)
 	}
-	m.inHand = message
-	m.context.InvokeUserMessage(message)
-	m.inHand = nil
 }
 
 // InvokeSystemMessage implements actor.MessageInvoker.
@@ -65,6 +100,14 @@ func (m *actorMailbox) InvokeSystemMessage(message any) {
 	switch message := message.(type) {
 	case *actor.Stop:
 		m.stopping = true
+		if m.crash != nil {
+			m.owner.shared.record(m.context.Self().Id, m.crash)
+		}
+	case *actor.Restart:
+		if m.stopping { // Proto.Actor would revive the actor, and a stopping parent would wait for ever
+			return
+		}
+		m.crash = nil
 	case *actor.Watch:
 		if !m.stopping { // otherwise the watcher is told at once
 			m.watchers.Add(message.Watcher)
@@ -83,30 +126,68 @@ func (m *actorMailbox) InvokeSystemMessage(message any) {
 	}()
 	m.context.InvokeSystemMessage(message)
 	returned = true
-	if _, started := message.(*actor.Started); started {
+	m.followLifecycle(message)
+}
+
+// followLifecycle acts on the effect of a system message that the actor has handled.
+func (m *actorMailbox) followLifecycle(message any) {
+	if m.role != supervised {
+		if m.stopping && !m.stopped && !m.isRegistered() {
+			m.handleTerminated()
+		}
+		return
+	}
+	switch message.(type) {
+	case *actor.Started:
 		m.owner.markStarted()
+	case *actor.Stop:
+		if !m.stopped {
+			m.owner.limitStop(childrenStopTimeout)
+		}
 	}
 }
 
-// EscalateFailure implements actor.MessageInvoker. It passes a panic on to Proto.Actor, which
-// suspends the mailbox and reports the failure to the actor's parent. That is our [parent] type,
-// which calls handleCrash.
-func (m *actorMailbox) EscalateFailure(reason, message any) {
-	m.context.EscalateFailure(reason, message)
+// isRegistered reports whether the actor is still in the registry, which it leaves just before it
+// gets Stopped. Another actor may then take its ID.
+func (m *actorMailbox) isRegistered() bool {
+	process, _ := m.owner.actors.ProcessRegistry.GetLocal(m.context.Self().Id)
+	return process == m.process
 }
 
-// handleCrash stops an actor that has crashed.
+// EscalateFailure implements actor.MessageInvoker. It passes a panic on to Proto.Actor, which
+// suspends the mailbox and reports the failure to the actor's parent. For the supervised actor,
+// that is our [parent] type, which calls handleCrash.
+func (m *actorMailbox) EscalateFailure(reason, message any) {
+	if m.role == routee {
+		m.crash = crashReason(reason)
+	}
+	m.context.EscalateFailure(reason, message)
+	if m.role != supervised && m.stopping {
+		m.continueStop()
+	}
+}
+
+// handleCrash stops the supervised actor after a crash.
 func (m *actorMailbox) handleCrash() {
 	self := m.context.Self()
 	if m.inHand != nil {
 		m.owner.adapter.toDeadLetters(&letter{to: self, message: m.inHand, delivered: true})
 		m.inHand = nil
 	}
+	if m.stopping {
+		m.continueStop()
+	} else {
+		m.context.Stop(self)
+	}
+	// The waiting requests must get the exit reason even if a child keeps the actor from stopping.
+	m.PostSystemMessage(&actor.ResumeMailbox{})
+}
+
+// continueStop goes on stopping an actor that has crashed while it was stopping. This is necessary
+// because Proto.Actor ignores a second Stop.
+func (m *actorMailbox) continueStop() {
 	switch children := m.context.Children(); {
 	case m.stopped:
-		m.PostSystemMessage(&actor.ResumeMailbox{})
-	case !m.stopping:
-		m.context.Stop(self)
 	case len(children) > 0: // Proto.Actor resumes stopping when the last child has terminated
 		for _, child := range append([]*actor.PID{}, children...) {
 			m.context.Stop(child)
@@ -116,33 +197,40 @@ func (m *actorMailbox) handleCrash() {
 	}
 }
 
-// abandon finishes stopping an actor that crashed while it was stopping. This is necessary because
-// Proto.Actor ignores a second Stop.
+// abandon takes the last steps of a stop in the place of Proto.Actor.
 func (m *actorMailbox) abandon() {
-	self, registry := m.context.Self(), m.owner.actors.ProcessRegistry
+	self, parent := m.context.Self(), m.context.Parent()
 	m.abandoned = true
 	m.context.CancelReceiveTimeout()
 	defer func() {
-		_ = recover() // the first crash is the exit reason
+		_ = recover() // the first crash has been reported
 		for _, watcher := range m.watchers.Values() {
 			m.owner.adapter.tell(watching{watcher, self})
 		}
+		if m.role != supervised {
+			m.owner.process(parent).SendSystemMessage(parent, &actor.Terminated{Who: self})
+		}
 		m.handleTerminated()
 	}()
-	if _, registered := registry.GetLocal(self.Id); registered { // otherwise the crash was in Stopped
-		registry.Remove(self)
+	if m.isRegistered() { // otherwise the crash was in Stopped
+		m.owner.actors.ProcessRegistry.Remove(self)
 		m.context.InvokeUserMessage(&actor.Stopped{})
 	}
 }
 
-// handleTerminated turns the stash and everything in the mailbox into dead letters.
+// handleTerminated runs when the actor has stopped. It turns the mailbox of a supervised actor or a
+// routee into dead letters, and a supervised actor's stash too.
 func (m *actorMailbox) handleTerminated() {
 	m.stopped = true
-	for _, message := range m.stash() {
-		m.InvokeUserMessage(message)
+	switch m.role {
+	case routee:
+		m.PostSystemMessage(&actor.ResumeMailbox{}) // a crash has suspended it
+	case supervised:
+		for _, message := range m.stash() {
+			m.InvokeUserMessage(message)
+		}
+		m.owner.end()
 	}
-	m.PostSystemMessage(&actor.ResumeMailbox{}) // a crash has suspended it
-	m.owner.end()
 }
 
 // goexitDispatcher is a dispatcher that treats runtime.Goexit like a panic. Otherwise the mailbox
@@ -175,7 +263,9 @@ type parent struct{ *actorProcess }
 func (p parent) SendSystemMessage(_ *actor.PID, message any) {
 	switch m := message.(type) {
 	case *actor.Failure:
-		p.fail(m)
+		if !p.retryRouter(m) {
+			p.fail(m)
+		}
 	case *actor.Terminated:
 		if p.mailbox != nil && m.Who == p.mailbox.context.Self() {
 			p.mailbox.handleTerminated()
@@ -189,11 +279,3 @@ func (p parent) SendUserMessage(to *actor.PID, message any) {
 	p.actors.DeadLetter.SendUserMessage(to, message)
 }
 func (p parent) Stop(to *actor.PID) { p.actors.DeadLetter.Stop(to) }
-
-// spawner is the context in which a supervised actor is spawned.
-type spawner struct {
-	*actor.RootContext
-	parent *actor.PID
-}
-
-func (s spawner) Self() *actor.PID { return s.parent }

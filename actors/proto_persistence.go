@@ -4,16 +4,14 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
-	"maps"
 	"reflect"
 	"runtime"
-	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
-	"time"
 
 	"github.com/asynkron/protoactor-go/actor"
+	"github.com/asynkron/protoactor-go/persistence"
 	"google.golang.org/protobuf/proto"
 )
 
@@ -29,9 +27,10 @@ import (
 // that, an actor needs a claim, which is the permission to use the journals under its process's
 // name:
 //
-//   - A persistent actor only runs while it holds a claim. It takes the claim at its first message,
+//   - A persistent actor only runs while it holds a claim. It takes the claim when it is spawned,
 //     and releases it when it has stopped.
-//   - An actor whose process has exited can't take a claim.
+//   - An actor whose process has exited can't take a claim. Nor can one whose key is in use under
+//     another name, as "bank/account" can be under the names "bank" and "bank/account".
 //   - A process only spawns its actor once all earlier claims on its name have been released.
 //
 // An actor only gets Stopped after all its children have stopped, so a child that hangs could block
@@ -53,61 +52,34 @@ func (ap *actorProcess) registeredName() string {
 	return ""
 }
 
-// addPersistenceHooks returns a copy of the original props with hooks that call
-// [actorProcess.preparePersistent] for the actor and for all its descendants. Whether an actor is
-// persistent is not known until its producer function has created it, so every actor gets the
-// hooks. The hooks themselves don't change how an actor's messages are handled.
-func (ap *actorProcess) addPersistenceHooks(original *actor.Props) (*actor.Props, error) {
-	props := *original
-	onInit, err := privatePointer[[]func(actor.Context)](&props, "onInit")
-	if err != nil {
-		return nil, err
-	}
-	middleware, err := privatePointer[[]actor.SpawnMiddleware](&props, "spawnMiddleware")
-	if err != nil {
-		return nil, err
-	}
-	// Our hook adds a context decorator, so it must run before Proto.Actor applies the decorators.
-	// The actor's own OnInit hooks may trigger that step, so put ours first.
-	*onInit = append([]func(actor.Context){ap.preparePersistent}, *onInit...)
-	*middleware = slices.Clip(*middleware) // or Configure would append to the original's array
-	return props.Configure(actor.WithSpawnMiddleware(ap.addHooksToChildren)), nil
-}
-
-func (ap *actorProcess) addHooksToChildren(next actor.SpawnFunc) actor.SpawnFunc {
-	return func(system *actor.ActorSystem, id string, props *actor.Props, parent actor.SpawnerContext) (*actor.PID, error) {
-		props, err := ap.addPersistenceHooks(props)
-		if err != nil {
-			return nil, err
-		}
-		return next(system, id, props, parent)
-	}
-}
-
-// preparePersistent runs when an actor has been produced, before its first message. If the actor is
-// persistent and its process has a name, it puts a [journalWriter] around the actor.
-func (ap *actorProcess) preparePersistent(c actor.Context) {
+// preparePersistent puts a [journalWriter] around an actor that has just been produced. It returns
+// nil if the actor isn't persistent.
+func (ap *actorProcess) preparePersistent(c actor.Context) (*journalWriter, error) {
 	if _, ok := c.Actor().(persistentActor); !ok {
-		return
+		return nil, nil
 	}
 	chains, err := chainsOf(c)
-	if err != nil {
-		panic(err) // there is no other way out of a spawn
+	if err != nil || *chains.receiver == nil { // the plugin is middleware, so an actor without any doesn't use it
+		return nil, err
 	}
-	if *chains.receiver == nil {
-		return // the plugin is middleware, and this actor has none
+	if _, err := providerOf(new(persistence.Mixin)); err != nil {
+		return nil, err
 	}
-	name, key := ap.registeredName(), c.Self().Id
-	if name != "" {
-		key = strings.Replace(key, ap.id, name, 1)
-		w := &journalWriter{supervisingContext: c.(supervisingContext), owner: ap, key: key, process: ap.process(c.Self())}
-		w.install(chains)
+	name := ap.registeredName()
+	if name == "" {
+		err := fmt.Errorf("the persistent actor %T needs a stable key for its journal: name its process with actors.WithName", c.Actor())
+		ap.abort(err) // an actor that spawns a child may ignore the error
+		return nil, err
 	}
-	// Warn if the journal's key contains a generated ID, because the key may then differ after a
-	// restart. Every ID that Proto.Actor or this package generates contains a dollar sign.
+	key := strings.Replace(c.Self().Id, ap.id, name, 1)
+	w := &journalWriter{supervisingContext: c.(supervisingContext), owner: ap, key: key, process: ap.process(c.Self())}
+	w.install(chains)
+	// The key of a child without a name differs after a restart of its parent, with or without this
+	// package. Every ID that Proto.Actor generates contains a dollar sign.
 	if isGenerated := strings.Contains(strings.TrimPrefix(key, name), "$"); isGenerated {
 		ap.warnOfGeneratedKey(c.Actor(), key)
 	}
+	return w, nil
 }
 
 // warnOfGeneratedKey logs one warning for each type of actor, so that neither restarts nor a large
@@ -118,22 +90,20 @@ func (ap *actorProcess) warnOfGeneratedKey(a actor.Actor, key string) {
 	}
 	ap.sys.log.Warn("journal_without_name", slog.Any("process", ap.adapter.process), slog.String("part", "process"),
 		slog.String("actor", fmt.Sprintf("%T", a)), slog.String("key", key),
-		slog.String("advice", "this key changes at each restart; name the actor with actors.WithName, and its children with SpawnNamed"))
+		slog.String("advice", "this key changes when the actor's parent is restarted; spawn the actor with SpawnNamed"))
 }
 
 // awaitJournals delays the start of a process until its journals are safe to replay. Persistent
-// actors of an earlier process with the same name may still be running, and it waits until none of
-// them can write any more. It returns an error if the new process dies first.
+// actors of an earlier process with the same name still hold the given claims, and it waits until
+// none of them can write any more. It returns false if the new process dies first.
 //
 // It tells each of those actors to stop directly, because the parent that would normally do so may
-// be stuck.
-func (ap *actorProcess) awaitJournals(life context.Context) error {
-	claims := ap.shared.journals.claimsOn(ap.registeredName())
-	if len(claims) > 0 {
-		ap.sys.log.Warn("journal_in_use", slog.Any("process", ap.adapter.process), slog.String("part", "process"),
-			slog.String("key", claims[0].holder.key),
-			slog.String("advice", "the start waits until the persistent actors of the previous process have stopped"))
-	}
+// be stuck. An actor can't stop while one of its children hangs, so the wait is limited once they
+// have all handled Stopping.
+func (ap *actorProcess) awaitJournals(life context.Context, claims []*journalClaim) bool {
+	ap.sys.log.Warn("journal_in_use", slog.Any("process", ap.adapter.process), slog.String("part", "process"),
+		slog.String("key", claims[0].holder.key),
+		slog.String("advice", "the start waits until the persistent actors of the previous process have stopped"))
 	for _, claim := range claims {
 		claim.holder.process.Stop(claim.holder.supervisingContext.Self())
 	}
@@ -142,36 +112,18 @@ func (ap *actorProcess) awaitJournals(life context.Context) error {
 		case <-claim.stopping:
 		case <-claim.released:
 		case <-life.Done():
-			return context.Cause(life)
+			return false
 		}
 	}
-	if len(claims) > 0 {
-		defer ap.sys.clock.AfterFunc(ap.revocationDelay(), func() { ap.revoke(claims) }).Stop()
-	}
+	defer ap.sys.clock.AfterFunc(ap.stopTimeoutInStart(), func() { ap.revoke(claims) }).Stop()
 	for _, claim := range claims {
 		select {
 		case <-claim.released:
 		case <-life.Done():
-			return context.Cause(life)
+			return false
 		}
 	}
-	return nil
-}
-
-// maxRevocationDelay is the upper limit of [actorProcess.revocationDelay]. It equals the time that
-// a supervisor gives a worker to stop.
-const maxRevocationDelay = 5 * time.Second
-
-// revocationDelay returns how long a restarted process waits for its predecessor's actors to stop
-// before it calls [actorProcess.revoke]. The delay begins once they have all handled Stopping. A
-// limit is needed because an actor can't stop while one of its children hangs.
-//
-// The wait happens during Init, so it is at most half of the init timeout.
-func (ap *actorProcess) revocationDelay() time.Duration {
-	if ap.initTimeout < 0 {
-		return maxRevocationDelay
-	}
-	return min(maxRevocationDelay, ap.initTimeout/2)
+	return true
 }
 
 // revoke ends each given [journalClaim], so that a restarted process needn't wait any longer for
@@ -186,7 +138,7 @@ func (ap *actorProcess) revoke(claims []*journalClaim) {
 		if isIdle {
 			ap.sys.log.Warn("journal_taken_over", slog.Any("process", ap.adapter.process), slog.String("part", "process"),
 				slog.String("key", claim.holder.key),
-				slog.String("advice", "the previous actor won't get Stopped; check whether a child of it hangs, or panics while stopping"))
+				slog.String("advice", "the previous actor won't get Stopped; check whether a child of it hangs"))
 			ap.shared.journals.release(claim)
 		}
 	}
@@ -198,6 +150,14 @@ type journalClaims struct {
 	// byName maps the registered name of a process to the claims on that process's journals. A name
 	// without claims has no entry.
 	byName map[string]map[*journalClaim]bool
+	// byKey has an entry for each journal on which there are claims.
+	byKey map[string]keyUse
+}
+
+// keyUse counts the claims on one journal, which are all under the same registered name.
+type keyUse struct {
+	name   string
+	claims int
 }
 
 type journalClaim struct {
@@ -211,14 +171,25 @@ type journalClaim struct {
 	// handler. ended means that no further callback may run under this claim. The claim is released
 	// as soon as ended is true and inUse is false.
 	inUse, ended bool
+	// wasUsed means that a callback has run under this claim.
+	wasUsed bool
 }
 
 // beginCallback reports whether the holder may still run a callback under this claim.
 func (c *journalClaim) beginCallback() bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.inUse = !c.ended
+	c.inUse, c.wasUsed = !c.ended, true
 	return c.inUse
+}
+
+// endIfUnused ends the claim if no callback has run under it, and reports whether it has done so.
+func (c *journalClaim) endIfUnused() bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	isUnused := !c.wasUsed && !c.ended
+	c.ended = c.ended || isUnused
+	return isUnused
 }
 
 // endCallback records that the actor has returned from a callback, and reports whether the caller
@@ -232,8 +203,7 @@ func (c *journalClaim) endCallback(isLast bool) bool {
 }
 
 // markStopping records that the actor holding c has handled its Stopping message. Calls never
-// overlap, but there can be a second one, because Proto.Actor can restart an actor that is
-// stopping.
+// overlap, but there can be a second one, because a parent can forward its own Stopping.
 func (c *journalClaim) markStopping() {
 	select {
 	case <-c.stopping:
@@ -242,41 +212,65 @@ func (c *journalClaim) markStopping() {
 	}
 }
 
-// take grants an actor permission to write to its journal. The caller is about to run one of the
-// actor's callbacks, so the claim starts with inUse set.
+// take grants an actor permission to write to its journal. It fails if the journal is in use under
+// another name.
 //
 // take returns nil if the actor's process has exited. A restarted process may already be replaying
 // the journal, and wouldn't notice a new claim.
-func (j *journalClaims) take(w *journalWriter) *journalClaim {
+func (j *journalClaims) take(w *journalWriter) (*journalClaim, error) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	if !w.owner.adapter.process.Alive() {
-		return nil
+		return nil, nil
 	}
-	name := w.owner.registeredName()
-	claim := &journalClaim{holder: w, stopping: make(chan struct{}), released: make(chan struct{}), inUse: true}
+	name, use := w.owner.registeredName(), j.byKey[w.key]
+	if use.claims > 0 && use.name != name {
+		return nil, fmt.Errorf("the journal %q is in use by the process %q: %w", w.key, use.name, actor.ErrNameExists)
+	}
+	j.byKey[w.key] = keyUse{name, use.claims + 1}
+	claim := &journalClaim{holder: w, stopping: make(chan struct{}), released: make(chan struct{})}
 	if j.byName[name] == nil {
 		j.byName[name] = map[*journalClaim]bool{}
 	}
 	j.byName[name][claim] = true
-	return claim
+	return claim, nil
 }
 
 func (j *journalClaims) release(claim *journalClaim) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
-	name := claim.holder.owner.registeredName()
+	j.remove(claim)
+}
+
+// remove is release for a caller that holds j.mu.
+func (j *journalClaims) remove(claim *journalClaim) {
+	name, key := claim.holder.owner.registeredName(), claim.holder.key
 	delete(j.byName[name], claim)
 	if len(j.byName[name]) == 0 {
 		delete(j.byName, name)
 	}
+	if left := j.byKey[key].claims - 1; left > 0 {
+		j.byKey[key] = keyUse{name, left}
+	} else {
+		delete(j.byKey, key)
+	}
 	close(claim.released)
 }
 
-func (j *journalClaims) claimsOn(name string) []*journalClaim {
+// inheritedBy returns the claims for which a new process with this name has to wait. It releases
+// those of actors that haven't handled any message, since their mailboxes may not be ready for a
+// Stop.
+func (j *journalClaims) inheritedBy(name string) (claims []*journalClaim) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
-	return slices.Collect(maps.Keys(j.byName[name]))
+	for claim := range j.byName[name] {
+		if claim.endIfUnused() {
+			j.remove(claim)
+		} else {
+			claims = append(claims, claim)
+		}
+	}
+	return claims
 }
 
 // supervisingContext has the interfaces that an actor may expect of Proto.Actor's own context.
@@ -285,9 +279,8 @@ type supervisingContext interface {
 	actor.Supervisor
 }
 
-// journalWriter is the context decorator that gives a persistent actor a stable journal key. It is
-// only used if the actor's process has a name. It wraps Proto.Actor's context directly, and the
-// actor's own decorators wrap it in turn.
+// journalWriter is the context decorator that gives a persistent actor a stable journal key. It
+// wraps Proto.Actor's context directly, and the actor's own decorators wrap it in turn.
 type journalWriter struct {
 	supervisingContext
 	owner *actorProcess
@@ -311,12 +304,29 @@ type journalWriter struct {
 	// While it is set, the claim is released after every callback, because there may be no later
 	// chance to release it.
 	finished bool
+	// crashed means that a callback has panicked, and the actor has been neither restarted nor
+	// resumed since.
+	crashed bool
+}
+
+// reserve takes the actor's first claim, so that its spawn fails if the journal is another actor's.
+func (w *journalWriter) reserve() (err error) {
+	// The plugin gives an actor outside this package the journal that is named like its ID.
+	holder, _ := w.owner.actors.ProcessRegistry.GetLocal(w.key)
+	if _, isActor := holder.(*actor.ActorProcess); isActor {
+		return fmt.Errorf("the journal %q belongs to the actor with that ID: %w", w.key, actor.ErrNameExists)
+	}
+	w.claim, err = w.owner.shared.journals.take(w)
+	return err
 }
 
 // install makes w the innermost decorator of the actor's context, and its outermost middleware.
 func (w *journalWriter) install(chains contextChains) {
 	receive, decorate := *chains.receiver, *chains.decorator
 	*chains.receiver = func(c actor.ReceiverContext, envelope *actor.MessageEnvelope) {
+		if _, restarted := envelope.Message.(*actor.Started); restarted || !isLifecycleMessage(envelope.Message) {
+			w.crashed = false
+		}
 		w.whileClaimed(envelope, func() { w.follow(envelope.Message, func() { receive(c, envelope) }) })
 	}
 	*chains.decorator = func(actor.Context) actor.Context {
@@ -329,40 +339,72 @@ func (w *journalWriter) install(chains contextChains) {
 }
 
 // whileClaimed runs a callback of the actor while the actor holds a claim, the permission to use
-// its journal. It takes a new claim if necessary. If that fails because the process has exited, the
-// callback doesn't run, and the message that it would have handled becomes a dead letter.
+// its journal. It takes a new claim if necessary. If that fails, the callback doesn't run, and the
+// message that it would have handled becomes a dead letter.
 func (w *journalWriter) whileClaimed(envelope *actor.MessageEnvelope, callback func()) {
 	journals := &w.owner.shared.journals
 	if w.claim == nil || !w.claim.beginCallback() {
-		w.claim = journals.take(w)
+		if claim, err := journals.take(w); err == nil && claim != nil && claim.beginCallback() {
+			w.claim = claim
+		} else {
+			w.claim = nil
+			w.refuse(envelope)
+			return
+		}
 	}
-	if w.claim == nil {
-		w.refuse(envelope)
-		return
-	}
+	returned := false
 	defer func() {
+		w.crashed = w.crashed || !returned
 		if w.claim.endCallback(w.finished) {
 			journals.release(w.claim)
 			w.claim = nil
 		}
 	}()
+	if w.crashed {
+		defer w.suspendSnapshots()()
+	}
 	callback()
+	returned = true
 }
 
 func (w *journalWriter) refuse(envelope *actor.MessageEnvelope) {
-	switch envelope.Message.(type) {
-	case actor.SystemMessage, actor.AutoReceiveMessage: // nobody misses a lifecycle message
-	default:
+	if !isLifecycleMessage(envelope.Message) { // nobody misses those
 		w.owner.actors.DeadLetter.SendUserMessage(w.supervisingContext.Self(), envelope)
 	}
 }
+
+// isLifecycleMessage reports whether a message is one of Proto.Actor's own, such as Stopping. An
+// actor gets those even while a crash has suspended its mailbox.
+func isLifecycleMessage(message any) bool {
+	switch message.(type) {
+	case actor.SystemMessage, actor.AutoReceiveMessage:
+		return true
+	}
+	return false
+}
+
+// suspendSnapshots makes the actor's PersistSnapshot do nothing until resume is called. A snapshot
+// of state that a panic has left half changed would hide the journal's events for good.
+func (w *journalWriter) suspendSnapshots() (resume func()) {
+	mixin := mixinIn(reflect.ValueOf(w.Actor()))
+	if mixin == nil {
+		return func() {}
+	}
+	provider, _ := providerOf(mixin) // preparePersistent has checked the field
+	original := *provider
+	*provider = withoutSnapshots{original}
+	return func() { *provider = original }
+}
+
+type withoutSnapshots struct{ persistence.ProviderState }
+
+func (withoutSnapshots) PersistSnapshot(string, int, proto.Message) {}
 
 // follow calls handle, which handles message. For the lifecycle messages Started, Stopping and
 // Stopped, it also records in w which stage the actor has reached.
 func (w *journalWriter) follow(message any, handle func()) {
 	switch message.(type) {
 	case *actor.Started:
-		w.finished = false // Proto.Actor restarts a child that has crashed while stopping
 		w.starting.Store(true)
 		defer w.starting.Store(false)
 		handle()

@@ -7,15 +7,18 @@ import (
 	"runtime"
 	buildinfo "runtime/debug"
 	"strings"
+	"sync"
 
 	"github.com/asynkron/protoactor-go/actor"
+	"github.com/asynkron/protoactor-go/persistence"
 )
 
 // Proto.Actor has no getters for the mailbox that is configured in props, nor for an actor's stash.
-// Nor can it add a hook, middleware or a decorator ahead of those that props already have. This
-// file reaches all of these through unexported fields. It checks each field when an actor is
-// started, so that a version of Proto.Actor in which a field has changed is rejected, instead of
-// silently losing mailboxes, messages or journals.
+// Nor can it add a hook, middleware or a decorator ahead of those that props already have, or let
+// others see a router's state or a persistent actor's provider. This file reaches all of these
+// through unexported fields. It checks each field before it uses it, so that a version of
+// Proto.Actor in which a field has changed is rejected, instead of silently losing mailboxes,
+// messages or journals.
 
 const protoModule = "github.com/asynkron/protoactor-go"
 
@@ -82,6 +85,20 @@ func privatePointer[T any](pointer any, name string) (*T, error) {
 	return (*T)(field.Addr().UnsafePointer()), nil
 }
 
+// swapPrivate stores value in a field of the struct that pointer points to, and returns the field's
+// previous value.
+func swapPrivate(pointer any, name string, value any) (any, error) {
+	owner := reflect.ValueOf(pointer).Elem()
+	field := owner.FieldByName(name)
+	if !field.IsValid() || !reflect.TypeOf(value).AssignableTo(field.Type()) {
+		return nil, &unsupportedError{field: owner.Type().String() + "." + name}
+	}
+	field = reflect.NewAt(field.Type(), field.Addr().UnsafePointer()).Elem()
+	previous := field.Interface()
+	field.Set(reflect.ValueOf(value))
+	return previous, nil
+}
+
 // contextChains points to the composed receiver middleware and the composed context decorators of
 // one actor. Each function is nil if the actor has none.
 type contextChains struct {
@@ -131,4 +148,56 @@ func stashOf(context actor.Context) (func() []any, error) {
 		}
 		return nil
 	}, nil
+}
+
+// isRouter reports whether an entry of the registry is one of Proto.Actor's routers.
+func isRouter(process actor.Process) bool {
+	t := reflect.TypeOf(process)
+	return t.Kind() == reflect.Pointer && t.Elem().PkgPath() == protoModule+"/router"
+}
+
+// routerInternals takes the actor that manages a router's routees. It returns the router's state,
+// and the WaitGroup on which the router's spawn waits.
+func routerInternals(manager actor.Process) (routerState, *sync.WaitGroup, error) {
+	var holder any = manager
+	for _, name := range []string{"mailbox", "invoker", "actor"} {
+		read, err := privateField[any](holder, name)
+		if err != nil {
+			return nil, nil, err
+		}
+		holder = read()
+	}
+	state, err := privateField[routerState](holder, "state")
+	if err != nil {
+		return nil, nil, err
+	}
+	created, err := privateField[*sync.WaitGroup](holder, "wg")
+	if err != nil {
+		return nil, nil, err
+	}
+	return state(), created(), nil
+}
+
+// providerOf returns the address of the field in which a mixin keeps its provider.
+func providerOf(mixin *persistence.Mixin) (*persistence.ProviderState, error) {
+	return privatePointer[persistence.ProviderState](mixin, "providerState")
+}
+
+// mixinIn returns the persistence.Mixin that v embeds at any depth, or nil.
+func mixinIn(v reflect.Value) *persistence.Mixin {
+	if v = reflect.Indirect(v); v.Kind() != reflect.Struct {
+		return nil
+	}
+	if v.Type() == reflect.TypeFor[persistence.Mixin]() && v.CanAddr() {
+		return (*persistence.Mixin)(v.Addr().UnsafePointer())
+	}
+	for field, value := range v.Fields() {
+		if !field.Anonymous {
+			continue
+		}
+		if mixin := mixinIn(value); mixin != nil {
+			return mixin
+		}
+	}
+	return nil
 }

@@ -1,52 +1,185 @@
 package actors
 
-import "github.com/asynkron/protoactor-go/actor"
+import (
+	"context"
+	"fmt"
+	"reflect"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+
+	"github.com/asynkron/protoactor-go/actor"
+)
 
 // This file has what a supervised router needs beyond a plain actor. A router has no mailbox: it
 // picks a routee in the goroutine of the sender. Its routees are managed by a separate actor, whose
-// ID is the router's plus "/router".
+// ID is the router's plus routerSuffix.
 
-// sendToRouter passes a message to the router, or makes it a dead letter if the router is stopping.
-//
-// A pool router loses its routees as it stops, and routing panics once none are left. Routing runs
-// in the sender's goroutine, so senders could otherwise crash whenever a supervisor restarts the
-// router.
-func (ap *actorProcess) sendToRouter(message any) {
-	routed := false
-	defer func() {
-		if !routed && ap.isStopping() {
-			_ = recover() // the stop may have begun after the check below
-			ap.adapter.toDeadLetters(&letter{to: ap.pid, message: message})
-		}
-	}()
-	if !ap.isStopping() {
-		ap.target.SendUserMessage(ap.pid, message)
-		routed = true
+const routerSuffix = "/router"
+
+// routerState is router.State. Importing that package would add its dependencies to every program.
+type routerState interface {
+	RouteMessage(message any)
+	SetRoutees(routees *actor.PIDSet)
+	GetRoutees() *actor.PIDSet
+	SetSender(sender actor.SenderContext)
+}
+
+// routing takes the place of a supervised router's state. Proto.Actor's own states panic in the
+// sender if they have no routees, or if they lose one while they are routing. So routing makes a
+// new state of the original type for each set of routees, and none for the empty set.
+type routing struct {
+	owner     *actorProcess
+	stateType reflect.Type
+	// current is nil while there are no routees.
+	current  atomic.Pointer[routerState]
+	draining sync.Once
+
+	// Only the actor that manages the routees uses the remaining fields. manager is its context.
+	manager actor.Context
+	routees *actor.PIDSet
+}
+
+// takeOverRouting installs a [routing] if the actor that is being spawned is a router.
+func (ap *actorProcess) takeOverRouting() error {
+	process, _ := ap.actors.ProcessRegistry.GetLocal(ap.id)
+	if ap.routing != nil || !isRouter(process) {
+		return nil
+	}
+	r := &routing{owner: ap, routees: actor.NewPIDSet()}
+	original, err := swapPrivate(process, "state", r)
+	if err == nil {
+		r.stateType, ap.routing = reflect.TypeOf(original).Elem(), r
+	}
+	return err
+}
+
+func (r *routing) SetSender(sender actor.SenderContext) { r.manager = sender.(actor.Context) }
+
+func (r *routing) GetRoutees() *actor.PIDSet { return r.routees.Clone() }
+
+func (r *routing) SetRoutees(routees *actor.PIDSet) {
+	hadRoutees := !r.routees.Empty()
+	r.routees = routees.Clone()
+	if !routees.Empty() {
+		state := reflect.New(r.stateType).Interface().(routerState)
+		state.SetSender(r.manager)
+		state.SetRoutees(r.routees)
+		r.current.Store(&state)
+		return
+	}
+	r.current.Store(nil)
+	if !hadRoutees {
+		return
+	}
+	// A program that removes the last routee itself may add others later.
+	if last, ok := r.manager.Message().(*actor.Terminated); ok && !r.owner.isStopping() {
+		r.handleEmptyPool(last.Who)
 	}
 }
 
-func (ap *actorProcess) isStopping() bool {
-	return ap.stopReason.Load() != nil || !ap.adapter.process.Alive()
+// handleEmptyPool ends a pool whose last routee has terminated, so that its supervisor can decide
+// what to do. The exit is a crash if that routee has crashed.
+func (r *routing) handleEmptyPool(last *actor.PID) {
+	ap := r.owner
+	if reason := ExitReason(ap.actors, last); !IsNormal(reason) {
+		ap.abort(fmt.Errorf("the pool's last routee has failed: %w", reason))
+		return
+	}
+	ap.stopReason.CompareAndSwap(nil, new(Normal))
+	ap.adapter.process.Send(stopActor{})
+}
+
+func (r *routing) RouteMessage(message any) {
+	if state := r.current.Load(); state != nil {
+		(*state).RouteMessage(message)
+	} else {
+		r.owner.reject(r.owner.pid, message)
+	}
+}
+
+// drain stops the router once the routees that it has spawned have handled their mailboxes. A
+// poisoned router would stop them at once.
+func (r *routing) drain() {
+	r.draining.Do(func() {
+		r.owner.limitStop(childrenStopTimeout)
+		p := r.owner.adapter.process
+		p.launch(p.lifetime(), func(life context.Context) any {
+			r.poisonRoutees(life)
+			return stopActor{}
+		})
+	})
+}
+
+// poisonRoutees returns when the routees have stopped, or the process has exited.
+func (r *routing) poisonRoutees(life context.Context) {
+	ap, routees := r.owner, r.children(life)
+	stopped := make(chan struct{}, len(routees))
+	for _, routee := range routees {
+		defer ap.watch(routee, func(*actor.Terminated) { stopped <- struct{}{} }).close()
+		ap.actors.Root.Poison(routee)
+	}
+	for range routees {
+		select {
+		case <-stopped:
+		case <-life.Done():
+			return
+		}
+	}
+}
+
+// children lists the routees that the router has spawned. It sends the managing actor a request,
+// so that earlier broadcasts reach the routees first, and reads the list in that actor's goroutine.
+func (r *routing) children(life context.Context) []*actor.PID {
+	ap, list := r.owner, make(chan []*actor.PID, 1)
+	answer := ap.newReceiver(func(response any) {
+		if _, isAlive := response.(*actor.Touched); isAlive {
+			list <- slices.Clone(r.manager.Children())
+		}
+	})
+	defer answer.close()
+	ap.actors.Root.RequestWithCustomSender(ap.actors.NewLocalPID(ap.id+routerSuffix), &actor.Touch{}, answer.pid)
+	select {
+	case children := <-list:
+		return children
+	case <-life.Done():
+		return nil
+	}
 }
 
 // maxRouterRestarts is how many times retryRouter restarts a router before it gives up.
 // Proto.Actor's default supervisor strategy has the same limit.
 const maxRouterRestarts = 10
 
-// retryRouter restarts a router that crashed while creating its routees, for example because their
-// producer function panicked. Proto.Actor would do the same. Without a restart, the call that
-// spawns the router would block forever, because it waits until all routees exist.
+// retryRouter handles the crash of a router that is creating its routees, for example because their
+// producer function panicked. It returns false for any other crash.
 //
-// If the router keeps crashing, retryRouter gives up and the process fails to start. The goroutine
-// that runs Init then stays blocked in the spawn call, and [System.Lingering] keeps counting it.
-func (ap *actorProcess) retryRouter(failure *actor.Failure, reason error) {
-	router := ap.process(failure.Who)
-	failure.RestartStats.Fail()
-	if failure.RestartStats.FailureCount() <= maxRouterRestarts {
-		router.SendSystemMessage(failure.Who, &actor.Restart{})
-		return
+// The call that spawns a router waits until all routees exist, so the router's parent can't handle
+// this crash. retryRouter restarts the router, as Proto.Actor does for one without a parent. If the
+// router keeps crashing, retryRouter ends the wait, and the spawn fails.
+func (ap *actorProcess) retryRouter(failure *actor.Failure) bool {
+	id := strings.TrimSuffix(failure.Who.Id, routerSuffix)
+	attempt, isSpawning := ap.spawning.Load(id)
+	if process, _ := ap.actors.ProcessRegistry.GetLocal(id); !isSpawning || !isRouter(process) {
+		return false
 	}
-	router.Stop(failure.Who)
-	ap.unregister()
-	ap.adapter.process.exit(reason)
+	manager := ap.process(failure.Who)
+	state, created, err := routerInternals(manager)
+	if err != nil {
+		ap.adapter.process.exit(err)
+		return true
+	}
+	state.SetRoutees(actor.NewPIDSet()) // without a set, the router panics when a routee terminates
+	failure.RestartStats.Fail()
+	outcome := &attempt.(*spawnAttempt).failure
+	if failure.RestartStats.FailureCount() > maxRouterRestarts {
+		outcome.CompareAndSwap(nil, new(crashReason(failure.Reason)))
+	}
+	if outcome.Load() == nil {
+		manager.SendSystemMessage(failure.Who, &actor.Restart{})
+	} else {
+		created.Done()
+	}
+	return true
 }

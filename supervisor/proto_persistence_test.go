@@ -353,24 +353,16 @@ func TestACrashWhileStoppingDoesNotKeepTheJournalInUse(t *testing.T) {
 						crash(c)
 					}
 				})))
-				var self *actor.PID
-				var process actor.Process
 				at.tell("top", inAccount(func(c actor.Context) {
 					deposit(c)
-					self = c.Self()
-					process, _ = at.ProcessRegistry.Get(self)
-					broken.Store(self, true)
+					broken.Store(c.Self(), true)
 				}))
 				synctest.Wait()
 				require.NoError(t, supervisor.TerminateChild(t.Context(), sup, "top"))
 				_, err := supervisor.RestartChild(t.Context(), sup, "top")
 				require.NoError(t, err)
 				assert.EqualValues(t, 100, at.balance("top"))
-
-				// Proto.Actor never finishes stopping a child that has crashed while stopping.
-				broken.Clear()
-				process.SendSystemMessage(self, &actor.Restart{})
-				process.Stop(self)
+				assert.Zero(t, at.sys.Lingering())
 			})
 		})
 	}
@@ -378,48 +370,25 @@ func TestACrashWhileStoppingDoesNotKeepTheJournalInUse(t *testing.T) {
 
 // Proto.Actor only sends an actor Stopped once all its children have stopped.
 func TestAChildThatNeverStopsDoesNotKeepItsParentsJournalInUse(t *testing.T) {
-	for name, fault := range map[string]func(stuck <-chan struct{}) func(actor.Context){
-		"hangs": func(stuck <-chan struct{}) func(actor.Context) {
-			return on[*actor.Stopping](func(actor.Context) { <-stuck })
-		},
-		"panics in Stopping": func(<-chan struct{}) func(actor.Context) { return on[*actor.Stopping](panics) },
-		"panics in Stopped":  func(<-chan struct{}) func(actor.Context) { return on[*actor.Stopped](panics) },
-	} {
-		t.Run(name, func(t *testing.T) {
-			inEachFamily(t, func(t *testing.T, at *actorTree, j *journals, family func(*actor.Props) *actor.Props) {
-				stuck := make(chan struct{})
-				sup := at.supervise("top", family(j.account(on[*actor.Stopped](deposit))), actors.WithInitTimeout(time.Second))
-				var helper *actor.PID
-				var process actor.Process
-				at.tell("top", inAccount(func(c actor.Context) {
-					deposit(c)
-					helper = c.Spawn(actor.PropsFromFunc(func(c actor.Context) {
-						select {
-						case <-stuck:
-						default:
-							fault(stuck)(c)
-						}
-					}))
-					process, _ = at.ProcessRegistry.Get(helper)
-				}))
-				synctest.Wait()
-				require.NoError(t, supervisor.TerminateChild(t.Context(), sup, "top"))
-				_, err := supervisor.RestartChild(t.Context(), sup, "top")
-				assert.NoError(t, err)
+	inEachFamily(t, func(t *testing.T, at *actorTree, j *journals, family func(*actor.Props) *actor.Props) {
+		stuck := make(chan struct{})
+		sup := at.supervise("top", family(j.account(on[*actor.Stopped](deposit))), actors.WithInitTimeout(time.Second))
+		at.tell("top", inAccount(func(c actor.Context) {
+			deposit(c)
+			c.Spawn(actor.PropsFromFunc(on[*actor.Stopping](func(actor.Context) { <-stuck })))
+		}))
+		synctest.Wait()
+		require.NoError(t, supervisor.TerminateChild(t.Context(), sup, "top"))
+		_, err := supervisor.RestartChild(t.Context(), sup, "top")
+		assert.NoError(t, err)
 
-				close(stuck)
-				if name == "panics in Stopped" { // the helper has left the registry, so its parent couldn't restart it
-					process.SendSystemMessage(helper, &actor.Restart{})
-				}
-				process.Stop(helper)
-				synctest.Wait()
-				assert.Len(t, j.events[j.keys()[0]], 1, "the predecessor must not write any more")
-				assert.EqualValues(t, 100, at.balance("top"))
-				assert.Zero(t, at.sys.Lingering())
-				require.NoError(t, sup.Stop(t.Context(), actors.Shutdown))
-			})
-		})
-	}
+		close(stuck)
+		synctest.Wait()
+		assert.Len(t, j.events[j.keys()[0]], 1, "the predecessor must not write any more")
+		assert.EqualValues(t, 100, at.balance("top"))
+		assert.Zero(t, at.sys.Lingering())
+		require.NoError(t, sup.Stop(t.Context(), actors.Shutdown))
+	})
 }
 
 func TestAKilledActorWithASlowChildStillGetsStopped(t *testing.T) {
@@ -474,7 +443,7 @@ func (at *actorTree) newLoggedSystem() fmt.Stringer {
 	return log
 }
 
-func TestAPersistentActorWithoutANameGetsOneWarning(t *testing.T) {
+func TestAPersistentChildWithoutANameGetsOneWarning(t *testing.T) {
 	spawnsUnnamed := func(account *actor.Props) *actor.Props {
 		return actor.PropsFromFunc(on[*actor.Started](func(c actor.Context) { c.Spawn(account) }))
 	}
@@ -483,8 +452,6 @@ func TestAPersistentActorWithoutANameGetsOneWarning(t *testing.T) {
 		family   func(*actor.Props) *actor.Props
 		warnings int
 	}{
-		"no name":                 {"", families["top"], 1},
-		"its parent has no name":  {"", families["top/kid"], 1},
 		"only its parent has one": {"top", spawnsUnnamed, 1},
 		"both have names":         {"top$", families["top/kid"], 0},
 	} {

@@ -311,16 +311,14 @@ type hashFunc func() string
 
 func (f hashFunc) Hash() string { return f() }
 
-func TestOnlyThePanicOfAStoppingRouterIsKeptFromTheSender(t *testing.T) {
+func TestOnlyTheSendersOwnCodePanicsWhileAMessageIsRouted(t *testing.T) {
 	inHousehold(t, func(t *testing.T, at *actorTree) {
 		sup := at.supervise("pool", router.NewConsistentHashPool(2, actor.WithFunc(nothing)))
 		pid := at.NewLocalPID("pool")
 		assert.Panics(t, func() { at.Root.Send(pid, hashFunc(func() string { panic(errActor) })) })
-		response, err := at.Root.RequestFuture(pid, hashFunc(func() string {
+		assert.ErrorIs(t, at.Root.RequestFuture(pid, hashFunc(func() string {
 			assert.NoError(t, sup.Stop(t.Context(), actors.Shutdown))
-			panic("no routees")
-		}), time.Second).Result()
-		require.NoError(t, err)
-		assert.ErrorIs(t, response.(error), actors.Shutdown)
+			return "the routees are gone"
+		}), time.Second).Wait(), actor.ErrDeadLetter)
 	})
 }

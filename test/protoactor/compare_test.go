@@ -26,7 +26,7 @@ type program struct {
 
 var table = slices.Concat(
 	persistencePrograms, pluginPrograms, routerPrograms, schedulerPrograms, streamPrograms, eventStreamPrograms,
-	middlewarePrograms, remotePrograms,
+	middlewarePrograms, remotePrograms, stoppingPrograms,
 )
 
 // The titles of the exceptions in docs/actors.md.
@@ -37,6 +37,9 @@ const (
 	restartRules  = "The supervisor decides on restarts."
 	failedStart   = "A start waits for `Started`."
 	noParentActor = "The parent is not an actor."
+	boundedStop   = "A stop always ends."
+	wholePool     = "A pool lives and stops with its routees."
+	needsName     = "A persistent actor needs a name."
 )
 
 func (p program) observe(t *testing.T, isSupervised bool) (seen string) {

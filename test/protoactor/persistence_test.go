@@ -9,6 +9,8 @@ import (
 	"github.com/asynkron/protoactor-go/persistence"
 	"github.com/asynkron/protoactor-go/router"
 	"google.golang.org/protobuf/types/known/wrapperspb"
+
+	"github.com/shearpin/shearpin/actors"
 )
 
 // provider keeps journals in memory, and asks for a snapshot at every third event.
@@ -61,6 +63,15 @@ func balance(c actor.Context)  { c.Respond(c.Actor().(*account).balance) }
 func replayed(c actor.Context) { c.Respond(c.Actor().(*account).replayed) }
 func key(c actor.Context)      { c.Respond(c.Actor().(*account).Name()) }
 
+func snapshotOnStopping(next actor.ReceiverFunc) actor.ReceiverFunc {
+	return func(c actor.ReceiverContext, envelope *actor.MessageEnvelope) {
+		if _, stopping := envelope.Message.(*actor.Stopping); stopping {
+			c.Receive(actor.WrapEnvelope(&persistence.RequestSnapshot{}))
+		}
+		next(c, envelope)
+	}
+}
+
 var persistencePrograms = []program{
 	{
 		name: "persistence/a snapshot and the events after it are replayed", want: "500, 500, 2, 600, account",
@@ -110,6 +121,38 @@ var persistencePrograms = []program{
 			w.send(pid, crash)
 			w.ask(pid, balance)
 			w.ask(pid, func(c actor.Context) { c.Respond(strings.HasPrefix(c.Actor().(*account).Name(), "pool/router/")) })
+		},
+	},
+	{
+		name: "persistence/an actor is named like another's child", want: "started false, 100",
+		run: func(w *world) {
+			props := newProvider().account()
+			bank := w.spawn("bank", w.parentOf(props))
+			w.send(bank, toChild(deposit))
+			_, err := w.trySpawn("bank/kid", props)
+			w.see("started", err == nil)
+			w.ask(bank, toChild(balance))
+		},
+	},
+	{
+		name: "persistence/an actor takes a snapshot when it stops, and crashes halfway", want: "100",
+		run: func(w *world) {
+			props := newProvider().account().Configure(actor.WithReceiverMiddleware(snapshotOnStopping))
+			pid := w.spawn("account", props)
+			w.send(pid, deposit)
+			w.send(pid, func(c actor.Context) { c.Actor().(*account).balance = 7; crash(c) })
+			w.ask(pid, balance)
+		},
+	},
+	{
+		name: "persistence/an actor has no name", want: "started true", supervised: "started false", exception: needsName,
+		run: func(w *world) {
+			if !w.isSupervised {
+				w.see("started", w.Root.Spawn(newProvider().account()) != nil)
+				return
+			}
+			_, err := w.sys.Start(w.t.Context(), actors.FromProps(newProvider().account()))
+			w.see("started", err == nil)
 		},
 	},
 	{

@@ -2,17 +2,12 @@ package protoactor
 
 import (
 	"fmt"
-	"math"
 	"sync/atomic"
-	"testing"
 	"time"
 
 	"github.com/asynkron/protoactor-go/actor"
 	"github.com/asynkron/protoactor-go/router"
-	"github.com/stretchr/testify/assert"
-	"github.com/stretchr/testify/require"
 
-	"github.com/shearpin/shearpin/actors"
 	"github.com/shearpin/shearpin/actors/actortest"
 	"github.com/shearpin/shearpin/supervisor"
 )
@@ -130,6 +125,33 @@ var routerPrograms = []program{
 		},
 	},
 	{
+		name: "router/all routees of a pool fail", want: "the sender panics", supervised: "1", exception: wholePool,
+		run: func(w *world) {
+			pid := w.spawn("pool", router.NewRoundRobinPool(1, actor.WithProducer(newWorker)))
+			for range 11 { // the router restarts a routee ten times
+				w.send(pid, crash)
+			}
+			defer func() {
+				if recover() != nil {
+					w.see("the sender panics")
+				}
+			}()
+			w.ask(pid, job{})
+		},
+	},
+	{
+		name: "router/a pool is poisoned while a request waits", want: "future: timeout", supervised: "1", exception: wholePool,
+		run: func(w *world) {
+			pid := w.spawn("pool", router.NewRoundRobinPool(1, actor.WithProducer(newWorker)))
+			resumed := make(chan struct{})
+			time.AfterFunc(time.Second, func() { close(resumed) }) // Proto.Actor's Poison blocks its sender
+			w.send(pid, func(actor.Context) { <-resumed })
+			request := w.Root.RequestFuture(pid, job{}, time.Minute)
+			w.send(pid, &actor.PoisonPill{})
+			w.seeResult(request.Result())
+		},
+	},
+	{
 		// A pool drops a routee when it gets Terminated. A group doesn't.
 		name: "router/a routee that was added to a pool crashes", want: "2", supervised: "1", exception: newActor,
 		run: func(w *world) {
@@ -140,14 +162,4 @@ var routerPrograms = []program{
 			w.see(len(w.routees(pid)))
 		},
 	},
-}
-
-// This can't be a row of the table, because Proto.Actor's own Spawn would never return.
-func TestAPoolWhoseProducerKeepsPanickingFailsItsStart(t *testing.T) {
-	sys := actors.NewSystem(actors.Options{})
-	_, err := sys.Start(t.Context(), actors.FromProps(flakyPool(math.MaxInt32)), actors.WithName("pool"))
-	var panicked *actors.PanicError
-	require.ErrorAs(t, err, &panicked)
-	assert.Equal(t, "no database", panicked.Value)
-	assert.Nil(t, sys.Whereis("pool"))
 }
