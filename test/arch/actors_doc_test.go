@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"go/ast"
 	"os"
-	"os/exec"
 	"path"
 	"path/filepath"
 	"regexp"
@@ -13,8 +12,6 @@ import (
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
-
-	"github.com/shearpin/shearpin/test/long"
 )
 
 const actorsDoc = "docs/actors.md"
@@ -59,24 +56,19 @@ func TestEmbeddingDocShowsCodeThatRuns(t *testing.T) {
 	}
 }
 
-// runProgram runs a program whose comments give its expected output.
+// runProgram runs a program whose comments give its expected output. It does so in an empty module,
+// after the page's install command.
 func runProgram(t *testing.T, program string) {
 	t.Helper()
-	long.Only(t) // it runs the linker
-	file := filepath.Join(t.TempDir(), "main.go")
-	require.NoError(t, os.WriteFile(file, []byte(program), 0o600))
-	cmd := exec.CommandContext(t.Context(), "go", "run", file)
-	cmd.Dir = root
-	var stderr strings.Builder
-	cmd.Stderr = &stderr
-	out, err := cmd.Output()
-	require.NoErrorf(t, err, "%s", stderr.String())
+	m := installAsIn(t, actorsDoc)
+	m.writeMain(program)
+	out, stderr := m.run("run", ".")
 	printed := regexp.MustCompile(`fmt\.Println\(.*\) // (.*)`).FindAllStringSubmatch(program, -1)
 	require.NotEmpty(t, printed)
-	for _, m := range printed {
-		assert.Contains(t, string(out), m[1]+"\n")
+	for _, line := range printed {
+		assert.Contains(t, out, line[1]+"\n")
 	}
-	assert.Contains(t, stderr.String(), "process_crashed")
+	assert.Contains(t, stderr, "process_crashed")
 }
 
 // containsIndented reports whether source has the lines of block, all of which may be
