@@ -21,6 +21,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/compaction"
 	"github.com/shearpin/shearpin/rebalance/internal/comparison"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
+	"github.com/shearpin/shearpin/rebalance/internal/guardrail"
 	"github.com/shearpin/shearpin/rebalance/internal/healing"
 	"github.com/shearpin/shearpin/rebalance/internal/health"
 	"github.com/shearpin/shearpin/rebalance/internal/inspect"
@@ -102,6 +103,7 @@ type Cluster struct {
 	buckets     *catalog.Buckets
 	publisher   *publish.Publisher
 	compactor   *compaction.Compactor
+	guardrail   *guardrail.Guard
 	maintenance *catalog.MaintenanceWindow
 	planner     *planner.Planner
 	janitor     *janitor.Janitor
@@ -250,6 +252,7 @@ func (c *Cluster) tree() supervisor.Spec {
 					worker(users.Name, c.users.Process),
 					worker(scrub.Name, c.scrubber.Process),
 					worker(clientcheck.Name, c.clientCheck.Process),
+					c.guardrail.Child(),
 					c.health.Child(), // last, because it asks the bucket workers, which exist by now, which buckets a node should have
 				),
 			}),
@@ -266,6 +269,7 @@ func (c *Cluster) load(ctx context.Context) error {
 		c.maintenance.Load,
 		c.autoFailover.Load,
 		c.users.Load,
+		c.janitor.LoadStalls,
 		c.takeTerm,
 		func(ctx context.Context) error { return c.members.AnnounceMoves(ctx, c.buckets.Buckets) },
 		c.control.DoubtRestoredRecords,

@@ -19,6 +19,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 	"github.com/shearpin/shearpin/rebalance/internal/failover"
 	"github.com/shearpin/shearpin/rebalance/internal/findings"
+	"github.com/shearpin/shearpin/rebalance/internal/guardrail"
 	"github.com/shearpin/shearpin/rebalance/internal/healing"
 	"github.com/shearpin/shearpin/rebalance/internal/health"
 	"github.com/shearpin/shearpin/rebalance/internal/inspect"
@@ -189,6 +190,9 @@ func (c *Cluster) route(documents *store.Buckets, network bucketworker.Options) 
 	c.leadership = &nodes.Leadership{Log: c.config.Log, Buckets: documents, Manager: nodes.RandomHex(8), Supersede: c.config.Supersede}
 	c.router = &nodes.Router{Members: c.members, Local: local, Remote: c.newRemote(documents, local)}
 	c.members.Changed = c.router.Remote.DirectoryChanged
+	c.guardrail = &guardrail.Guard{
+		Guarded: c.nodesWithoutAgents, Members: c.health.Nodes, Workers: local, Dial: network.Dial, Log: c.log.With("part", "guardrail"),
+	}
 	c.commands = &nodes.Commands{
 		Members: c.members, Call: c.router.Remote.Call, While: c.health.While,
 		Directly: enginecmd.NewEngines(network.Dial, func(node string) string {
@@ -196,6 +200,17 @@ func (c *Cluster) route(documents *store.Buckets, network bucketworker.Options) 
 			return at.Addr
 		}),
 	}
+}
+
+// nodesWithoutAgents returns the nodes whose guardrails the manager controls itself.
+func (c *Cluster) nodesWithoutAgents() []string {
+	if c.health.Connect == nil { // scripted networks expect only the requests that their tests cause
+		return nil
+	}
+	return slices.DeleteFunc(c.health.Nodes(), func(node string) bool {
+		_, hasAgent := c.members.AgentOf(node)
+		return hasAgent || c.nodes.Guard.Problem(nodes.Look, "", node) != nil // the engine is another cluster's
+	})
 }
 
 func (c *Cluster) newNodes(documents *store.Buckets) *nodes.Nodes {
@@ -298,7 +313,8 @@ func (c *Cluster) newJanitor(snapshot *orchestrator.Snapshot) *janitor.Janitor {
 		Demoter: n.Demoter, Engines: n.Engines, Eraser: n.Eraser, Router: c.router,
 		Retirer: n.Retirer, Guard: n.Guard, Health: c.health, Needed: n.Needed(c.nodesChanged),
 		Publisher: c.publisher, Events: c.events, Ended: snapshot.JanitorEnded, Maintenance: c.maintenance,
-		Polls: c.health.Connect != nil, // scripted networks expect only the requests that their tests cause
+		Guardrail: c.guardrail,
+		Polls:     c.health.Connect != nil, // scripted networks expect only the requests that their tests cause
 	})
 }
 

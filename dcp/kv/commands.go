@@ -93,6 +93,38 @@ type BucketDetails struct {
 	Type string `json:"type"`
 	// Clients is the number of connections that have selected the bucket.
 	Clients int `json:"clients"`
+	// Ingress is the engine's description of the status with which the bucket answers
+	// writes. It is "Success" unless a guardrail is in place.
+	Ingress string `json:"data_ingress_status"`
+}
+
+// HasDiskGuardrail reports whether the guardrail of [Client.SetDiskGuardrail] is in place.
+func (d BucketDetails) HasDiskGuardrail() bool {
+	return strings.HasPrefix(d.Ingress, "Disk space") // engines report no number
+}
+
+// SetDiskGuardrail sets or lifts the guardrail of a bucket, which need not be selected. While it is
+// in place, the node refuses sets and touches with mcbp.StatusBucketDiskSpaceTooLow. Reads, deletes
+// and replication go on. The guardrail ends when the bucket is unloaded or the engine stops.
+//
+// It needs engine 7.6, and the privileges NodeSupervisor and BucketThrottleManagement.
+func (c *Client) SetDiskGuardrail(ctx context.Context, bucket string, refuse bool) error {
+	status := mcbp.StatusSuccess
+	if refuse {
+		status = mcbp.StatusBucketDiskSpaceTooLow
+	}
+	extras := binary.BigEndian.AppendUint16(nil, uint16(status))
+	_, err := c.request(ctx, &mcbp.Packet{Opcode: mcbp.OpSetDataIngress, Key: []byte(bucket), Extras: extras})
+	return err
+}
+
+// AllBucketDetails describes all of the node's buckets. The user needs the privilege Stats.
+func (c *Client) AllBucketDetails(ctx context.Context) ([]BucketDetails, error) {
+	var all struct {
+		Buckets []BucketDetails `json:"buckets"`
+	}
+	err := c.bucketDetails(ctx, "bucket_details", &all)
+	return all.Buckets, err
 }
 
 // BucketDetails describes a bucket, which need not be selected. If the node does not have it, the
@@ -102,17 +134,15 @@ func (c *Client) BucketDetails(ctx context.Context, name string) (details Bucket
 	if !errors.Is(err, mcbp.StatusInvalid) {
 		return details, err
 	}
-	var all struct { // engines 7.2 describe all buckets or none
-		Buckets []BucketDetails `json:"buckets"`
-	}
-	if err := c.bucketDetails(ctx, "bucket_details", &all); err != nil {
+	all, err := c.AllBucketDetails(ctx) // engines 7.2 describe all buckets or none
+	if err != nil {
 		return details, err
 	}
-	i := slices.IndexFunc(all.Buckets, func(b BucketDetails) bool { return b.Name == name })
+	i := slices.IndexFunc(all, func(b BucketDetails) bool { return b.Name == name })
 	if i < 0 {
 		return details, &StatusError{Op: mcbp.OpStat, Status: mcbp.StatusKeyNotFound}
 	}
-	return all.Buckets[i], nil
+	return all[i], nil
 }
 
 // bucketDetails reads a stat group that has a single entry, and decodes that entry.

@@ -348,7 +348,8 @@ func TestStatistics(t *testing.T) {
 	pairs, _ = c.stats("vbucket-seqno")
 	assert.Contains(t, pairs, "vb_4:high_seqno", "a dead one is told of among all, but not alone")
 	pairs, _ = c.stats("bucket_details " + testBucket)
-	assert.JSONEq(t, `{"name":"`+testBucket+`","state":"ready","type":"Couchbase","clients":1}`, pairs[testBucket])
+	assert.JSONEq(t, `{"name":"`+testBucket+`","state":"ready","type":"Couchbase","clients":1,"data_ingress_status":"Success"}`,
+		pairs[testBucket])
 
 	for group, want := range map[string]mcbp.Status{
 		"nonsense":             mcbp.StatusKeyNotFound,

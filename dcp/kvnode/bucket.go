@@ -47,6 +47,8 @@ type bucket struct {
 	traffic atomic.Bool
 	// shutOut means that clients may not use documents at all; see [bucket.shutsOut].
 	shutOut atomic.Bool
+	// ingress is the status of [bucket.guardrail].
+	ingress atomic.Uint32
 	config  atomic.Pointer[clusterConfig]
 	// manifest lists the collections; nil means the default manifest.
 	manifest atomic.Pointer[manifest]
@@ -463,6 +465,7 @@ type bucketDetails struct {
 	State   string `json:"state"`
 	Type    string `json:"type"`
 	Clients int    `json:"clients"`
+	Ingress string `json:"data_ingress_status"`
 }
 
 // describeBuckets answers `STAT bucket_details`. Engines 7.2 can only describe all buckets, and
@@ -493,8 +496,8 @@ func (n *Node) describeBuckets() map[string]bucketDetails {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	all := make(map[string]bucketDetails, len(n.buckets))
-	for name := range n.buckets {
-		all[name] = bucketDetails{Name: name, State: "ready", Type: "Couchbase"}
+	for name, b := range n.buckets {
+		all[name] = bucketDetails{Name: name, State: "ready", Type: "Couchbase", Ingress: guardrails[b.guardrail()]}
 	}
 	for name := range n.configOnly {
 		all[name] = bucketDetails{Name: name, State: "ready", Type: "ClusterConfigOnly"}

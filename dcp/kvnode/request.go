@@ -61,6 +61,7 @@ var commands = func() (all [256]command) {
 			extras: 1 << clusterConfigExtras, key: may, value: must, datatype: mcbp.DatatypeJSON,
 		}, node: (*conn).setClusterConfig},
 		mcbp.OpGetClusterConfig: {layout: &layout{extras: none | 1<<clusterConfigExtras}, node: (*conn).getClusterConfig},
+		mcbp.OpSetDataIngress:   {layout: &layout{extras: 1 << 2, key: must}, node: (*conn).setGuardrail},
 		opRefreshPasswords:      {layout: bare, node: (*conn).refresh},
 		opRefreshRBAC:           {layout: bare, node: (*conn).refresh},
 
@@ -142,6 +143,8 @@ func (c *conn) command(f mcbp.Frame) *mcbp.Packet {
 		return c.statThreads(f)
 	case b == nil:
 		return c.answer(f, mcbp.StatusNoBucket)
+	case b.guardrail() != mcbp.StatusSuccess && writesData(f.Opcode()):
+		return c.answer(f, b.guardrail())
 	case b.isWarmingUp() && !answeredWhileWarming(f):
 		return c.answer(f, refusalWhileWarming(f.Opcode()))
 	case b.shutsOut(f.Opcode()):
@@ -576,6 +579,8 @@ func (v Version) privilegeFor(f mcbp.Frame) string {
 		return v.choose("SecurityManagement", "NodeSupervisor")
 	case mcbp.OpSetParam, mcbp.OpPrepareSnapshot, mcbp.OpReleaseSnapshot, mcbp.OpDownloadSnapshot, mcbp.OpGetFileFragment:
 		return v.choose("NodeManagement", "Administrator")
+	case mcbp.OpSetDataIngress:
+		return "BucketThrottleManagement"
 	case mcbp.OpStat:
 		if strings.HasPrefix(string(f.Key()), bucketDetailsGroup) || string(f.Key()) == threadsGroup {
 			return "Stats"

@@ -24,7 +24,8 @@ func TestVersionsDeleteAndDescribeBucketsDifferently(t *testing.T) {
 			_, status := c.stats("bucket_details " + testBucket)
 			assert.Equal(t, want.one, status)
 			all, _ := c.stats("bucket_details")
-			assert.JSONEq(t, `{"buckets":[{"name":"`+testBucket+`","state":"ready","type":"Couchbase","clients":1}]}`,
+			assert.JSONEq(t, `{"buckets":[{"name":"`+testBucket+`","state":"ready","type":"Couchbase","clients":1,
+				"data_ingress_status":"Success"}]}`,
 				all["bucket details"])
 			assert.Regexp(t, ",i="+want.iterations+"$", saltOf(t, n, "SCRAM-SHA512", testUser))
 

@@ -148,8 +148,9 @@ const (
 	NodeWarmupOOM NodeProblem = "warmup_oom"
 	// NodeDiskFailing means that reads from the node's disk fail or hang. The node counts as up.
 	NodeDiskFailing NodeProblem = "disk"
-	// NodeNotPersisting means that the node has had unpersisted changes for a minute, and has
-	// written none of them to disk meanwhile. The node counts as up. Since 1.3.
+	// NodeNotPersisting means that a bucket has had unpersisted changes on the node for a minute,
+	// without any being written to disk, and that those changes are still only in memory. The node
+	// counts as up.
 	NodeNotPersisting NodeProblem = "not_persisting"
 	// NodeFlapping means that the node is up, but has gone down repeatedly, not
 	// counting clean stops.

@@ -100,8 +100,10 @@ func read(ctx context.Context, client *route.Client, key string) (value string, 
 		// An engine that has just restarted serves reads even if its copy is outdated. But it
 		// refuses writes until the manager enables client traffic. So probe it with a harmless
 		// write: replacing a key that doesn't exist. If the reply is "key not found", the engine is
-		// accepting writes, and its reads can be trusted.
-		if _, err := node.Replace(ctx, vb, "rebalancetest-absent", nil, 0, 0, 0); !errors.Is(err, mcbp.StatusKeyNotFound) {
+		// accepting writes, and its reads can be trusted. So can those of an engine that has been
+		// taking writes until its disk failed.
+		_, err := node.Replace(ctx, vb, "rebalancetest-absent", nil, 0, 0, 0)
+		if !errors.Is(err, mcbp.StatusKeyNotFound) && !errors.Is(err, mcbp.StatusBucketDiskSpaceTooLow) {
 			return cmp.Or(err, errors.New("a document that was never written exists"))
 		}
 		item, err := node.Get(ctx, vb, key)

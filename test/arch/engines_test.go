@@ -15,6 +15,7 @@ func TestOnlyAgentsReachEngines(t *testing.T) {
 	for _, s := range goFiles(t) {
 		if s.test || !within(s.dir, "rebalance") || within(s.dir, "rebalance/internal/bucketworker") ||
 			within(s.dir, "rebalance/internal/remote") ||
+			s.dir == "rebalance/internal/guardrail" || // it runs next to the bucket workers
 			s.dir == "rebalance/internal/enginecmd" ||
 			s.dir == "rebalance/internal/engineconn" {
 			continue

@@ -28,14 +28,14 @@ var layers = [][]string{
 	{"~route"},
 	{"rebalance/store", "rebalance/kvclient", "~workercmd"},
 	{"rebalance/cluster", "rebalance/store/etcd", "rebalance/store/storetest", "~collections", "~verify", "~remote/wire"},
-	{"~mgmt"},
+	{"~mgmt", "~backlog"},
 	{
 		"rebalance/client", "~backup", "~clientcheck", "~conditions", "~settings", "~diverged", "~engineconn", "~findings", "~health",
 		"~insync", "~move",
 	},
 
 	// Work on one node, or on one bucket.
-	{"~enginecmd", "~capacity", "~progress", "~repair"},
+	{"~enginecmd", "~capacity", "~guardrail", "~progress", "~repair"},
 	{"~bucketworker", "~compaction", "~publish", "~remote/engine"},
 	{"~catalog", "~erase", "~remote", "~remote/released"},
 	{"~nodes", "~remote/nodeagent", "~users"},

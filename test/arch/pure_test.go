@@ -18,7 +18,7 @@ import (
 // goroutine, and no randomness except from a given seed.
 var purePackages = []string{
 	"dcp/mcbp", "dcp/kvnode/internal/subdoc", "rebalance/vbmap", "rebalance/schedule",
-	"rebalance/internal/move", "rebalance/internal/capacity", "rebalance/internal/insync",
+	"rebalance/internal/move", "rebalance/internal/capacity", "rebalance/internal/insync", "rebalance/internal/backlog",
 }
 
 // impure are packages that decisions must not use.

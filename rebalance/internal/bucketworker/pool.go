@@ -83,6 +83,15 @@ func (p *Pool) IdleSince(ctx context.Context, bucket, node string) time.Time {
 	return since
 }
 
+// LastPoll returns a worker's latest answer to a [workercmd.Query], and when that query began. It
+// doesn't query the engine. The time is zero if there is no worker, or no answer yet.
+func (p *Pool) LastPoll(ctx context.Context, bucket, node string) (workercmd.Copies, time.Time) {
+	if last, _ := actors.Call[*poll](ctx, p.Worker(bucket, node), lastPoll{}); last != nil {
+		return last.answer, last.asked
+	}
+	return workercmd.Copies{}, time.Time{}
+}
+
 // Start starts the supervision tree that runs a bucket's worker and replications for the given
 // node, unless it is already running.
 func (p *Pool) Start(ctx context.Context, bucket, node string) error {

@@ -45,6 +45,8 @@ type (
 	graceOver struct{ epoch uint64 }
 	// idleSince is the message with which [Pool.IdleSince] queries a worker.
 	idleSince struct{}
+	// lastPoll is the message with which [Pool.LastPoll] queries a worker.
+	lastPoll struct{}
 	// suspended says that the manager is gone.
 	suspended struct{}
 	// continued is the message that undoes [suspended]: the manager that went away is back.
@@ -110,6 +112,8 @@ func (p *process) HandleCall(c *actors.Context, from actors.From, msg any) error
 	switch m := msg.(type) {
 	case idleSince:
 		from.Reply(p.idle.idleSince(c.Clock().Now()))
+	case lastPoll:
+		from.Reply(p.lastPoll.Load())
 	case workercmd.Ahead:
 		// An Ahead also carries the caller's next command, so that a remote agent can start it
 		// early and save a round trip. This worker runs in the same program as its caller, so there

@@ -17,6 +17,7 @@ import (
 
 // query answers a [workercmd.Query].
 func (w *worker) query(ctx context.Context, items bool) (any, error) {
+	asked := time.Now()
 	node, incarnation, err := w.nodes.main.Pin(ctx)
 	if err != nil {
 		return nil, err
@@ -46,7 +47,14 @@ func (w *worker) query(ctx context.Context, items bool) (any, error) {
 	if !admits && incarnation != "" {
 		answer.Loaded, err = engineconn.LoadedSeqnos(ctx, node, infos)
 	}
+	w.lastPoll.Store(&poll{answer, asked})
 	return answer, err
+}
+
+// poll is the answer to a query that began at the time asked.
+type poll struct {
+	answer workercmd.Copies
+	asked  time.Time
 }
 
 // lastAnswer remembers the worker's previous answer to a [workercmd.Query], so that the next answer

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"sync/atomic"
 	"time"
 
 	"github.com/shearpin/shearpin/dcp"
@@ -29,6 +30,8 @@ type worker struct {
 	seqnos       seqnoLister
 	answers      lastAnswer
 	first        firstReading
+	// lastPoll is the latest answer to a query, or nil.
+	lastPoll atomic.Pointer[poll]
 }
 
 // nodeConnections are a worker's connections to its node. Persistence waits use separate

@@ -27,10 +27,11 @@ func (d *disks) observe(f *facts) {
 	period, failures := f.Settings.DiskPeriod.Duration(), map[string][]span{}
 	start := f.At.Add(-period)
 	for i, n := range f.Nodes {
-		if n.State != cluster.NodeUp { // its disk statistics are stale
+		spans := slices.DeleteFunc(d.failures[n.Name], func(s span) bool { return s.until.Before(start) })
+		if n.State != cluster.NodeUp { // its disk statistics are stale, but a restart of its agent repairs no disk
+			failures[n.Name] = spans
 			continue
 		}
-		spans := slices.DeleteFunc(d.failures[n.Name], func(s span) bool { return s.until.Before(start) })
 		switch last := len(spans) - 1; {
 		case !n.DiskFails || d.seen.IsZero():
 		case last >= 0 && spans[last].until.Equal(d.seen):

@@ -189,7 +189,19 @@ func whyOutOfMemory(bucket string, m Memory) string {
 }
 
 func (c *connection) Usage(ctx context.Context, buckets []string) (map[string]Usage, error) {
-	return c.usage.read(ctx, c, buckets)
+	all, err := c.usage.read(ctx, c, buckets)
+	for name, usage := range all {
+		if usage.Disk.Unwritten == 0 { // a guardrail is lifted when no change is waiting
+			continue
+		}
+		details, err := c.BucketDetails(ctx, name)
+		if err != nil && !errors.Is(err, mcbp.StatusNoAccess) {
+			return nil, err
+		}
+		usage.Disk.HasGuardrail = details.HasDiskGuardrail()
+		all[name] = usage
+	}
+	return all, err
 }
 
 func (c *connection) stats(ctx context.Context, bucket string) (statistics, error) {

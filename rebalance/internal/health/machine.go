@@ -270,7 +270,7 @@ func (m *machine) handleOpened(name, version string, now time.Time) []effect {
 	}
 	n.restarts.hasReconnected = !n.crashes.isStopped
 	n.crashes.handleStart(now)
-	n.connected, n.withoutTraffic, n.Stalled = true, "", 0
+	n.connected, n.withoutTraffic = true, ""
 	n.since = now
 	n.Version = version
 	n.failure, n.failures = Trouble{}, 0
@@ -528,7 +528,7 @@ func (m *machine) verdict(n *node, now time.Time) Node {
 		return down(f, now)
 	}
 	if reason := strings.Trim(cmp.Or(n.Refuses, n.Full)+"; "+n.Machine.Unwritable, "; "); reason != "" {
-		return Node{State: cluster.NodeUp, Problem: cluster.NodeFull, Reason: reason, Since: now}
+		return Node{State: cluster.NodeUp, Problem: cluster.NodeFull, Reason: reason + guardrailNote(n.buckets.signs), Since: now}
 	}
 	// A full disk normally shows as failed writes in a bucket. If the node has no bucket, check the
 	// free space instead.
@@ -538,8 +538,7 @@ func (m *machine) verdict(n *node, now time.Time) Node {
 	if n.Unreadable != "" {
 		return Node{State: cluster.NodeUp, Problem: cluster.NodeDiskFailing, Reason: n.Unreadable, Since: now}
 	}
-	if n.Stalled > 0 {
-		const reason = "it has written none of its latest changes to disk for over a minute"
+	if reason := whyNotPersisting(n.stalledBuckets, n.buckets.signs); reason != "" {
 		return Node{State: cluster.NodeUp, Problem: cluster.NodeNotPersisting, Reason: reason, Since: now}
 	}
 	if !n.crashes.since(now).IsZero() {

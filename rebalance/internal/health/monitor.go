@@ -224,7 +224,9 @@ type (
 		unready map[string]bool
 		usage   map[string]Usage
 		machine *reading
-		err     error
+		// unstalled lists the buckets whose stall has ended.
+		unstalled []string
+		err       error
 	}
 	// ended says that a connection has ended, or why connecting failed.
 	ended struct {
@@ -273,7 +275,8 @@ func (p *process) HandleInfo(c *actors.Context, msg any) error {
 			p.log.Debug("buckets_not_seen", "node", m.name, "err", m.err)
 		}
 		if n := p.machine.nodes[m.name]; n != nil {
-			n.Refuses, n.Stalled = p.refusal(m.name), p.stalled(n, m.usage, now)
+			n.Refuses = p.refusal(m.name)
+			n.Stalled, n.stalledBuckets = p.updateStalls(m.name, m.unstalled, now)
 			if p.Lookups != nil {
 				n.lookups = p.Lookups(c.Ctx(), m.name)
 			}
@@ -393,6 +396,7 @@ const inspectLimit = 3 * time.Second
 
 func (p *process) inspect(c *actors.Context, e inspect) {
 	connection, buckets := p.connections[e.Name], p.Buckets(e.Name)
+	stalled := p.stalledBuckets(e.Name)
 	var former []string
 	if len(buckets) == 0 && p.Former != nil {
 		former = p.Former(e.Name)
@@ -407,6 +411,9 @@ func (p *process) inspect(c *actors.Context, e inspect) {
 		}
 		if e.Usage && found.err == nil && len(former) > 0 {
 			found.usage, found.err = formerUsage(ctx, connection, former)
+		}
+		if found.err == nil && len(stalled) > 0 {
+			found.unstalled, found.err = endedStalls(ctx, connection, stalled)
 		}
 		found.machine = p.measure(ctx, e.Name, connection)
 		return found

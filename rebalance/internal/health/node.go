@@ -45,9 +45,12 @@ type Node struct {
 	DiskWasFull bool
 	// Refuses is the reason why a bucket can't admit clients until it is reloaded, or "".
 	Refuses string
-	// Stalled is how long the node has had unpersisted changes without writing any of them to disk.
-	// It is 0 until that has lasted for a minute.
+	// Stalled is how long a bucket on the node has had unpersisted changes without writing any of
+	// them to disk. It is 0 until that has lasted for a minute.
 	Stalled time.Duration
+	// stalledBuckets is a space-separated list of the buckets that have stalled, and haven't yet
+	// written the changes of that time.
+	stalledBuckets string
 	// CrashingSince is the time of the engine's first crash while it is in a crash loop, or zero.
 	CrashingSince time.Time
 	// IsFlapping means that the node has gone down repeatedly, whether or not it is down now.

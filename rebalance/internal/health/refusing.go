@@ -1,10 +1,5 @@
 package health
 
-import (
-	"fmt"
-	"slices"
-)
-
 // SetRefusing records, by node, which buckets refuse clients because they were loaded on a full
 // disk. Health checks can't detect this, because an engine only reports it when asked to admit
 // clients.
@@ -22,9 +17,6 @@ func (m *Monitor) refusal(node string) string {
 	if len(buckets) == 0 {
 		return ""
 	}
-	which := fmt.Sprintf("bucket %q", slices.Min(buckets))
-	if len(buckets) > 1 {
-		which = fmt.Sprintf("%d buckets", len(buckets))
-	}
-	return "its disk accepted no writes during the warm-up of " + which + ", so it refuses clients until there is room for another warm-up"
+	return "its disk accepted no writes during the warm-up of " + describeBuckets(buckets) +
+		", so it refuses clients until there is room for another warm-up"
 }

@@ -122,6 +122,8 @@ type Disk struct {
 	PendingWrite, PendingRead time.Duration `json:",omitempty"`
 	// Unwritten counts the changes that wait for the disk. Agents before 1.3 don't report it.
 	Unwritten uint64 `json:",omitempty"`
+	// HasGuardrail means that the bucket refuses writes, because no disk can store them.
+	HasGuardrail bool `json:",omitempty"`
 	// Error is why writes to the disk currently fail. Only embedded nodes report it.
 	Error string
 }

@@ -7,6 +7,8 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 )
 
 // A node can answer every health check and still be of no use to clients. The only sign of that is
@@ -206,4 +208,37 @@ func (o *outages) whyFlapping(now time.Time) string {
 	}
 	return fmt.Sprintf("it has gone down three times since %s, and counts as stable again if it stays up until %s",
 		formatTime(o[0]), formatTime(until))
+}
+
+// whyNotPersisting returns the reason for cluster.NodeNotPersisting, or "".
+//
+// A guardrail counts too, because an agent may have timed a stall while no manager was leading.
+func whyNotPersisting(stalledBuckets string, all map[string]failureCounters) string {
+	stalled := lists.Union(strings.Fields(stalledBuckets), guarded(all))
+	if len(stalled) == 0 {
+		return ""
+	}
+	return "it has written none of its latest changes to disk for over a minute, in " + describeBuckets(stalled) + guardrailNote(all)
+}
+
+// guardrailNote returns an addition to the reason for a disk's problem if the node refuses writes
+// because of it, or "".
+func guardrailNote(all map[string]failureCounters) string {
+	buckets := guarded(all)
+	if len(buckets) == 0 {
+		return ""
+	}
+	return "; it refuses writes to " + describeBuckets(buckets) + ", because no replica can store them either"
+}
+
+// guarded returns the buckets whose guardrail is in place.
+func guarded(all map[string]failureCounters) []string {
+	return slices.DeleteFunc(slices.Sorted(maps.Keys(all)), func(bucket string) bool { return !all[bucket].Disk.HasGuardrail })
+}
+
+func describeBuckets(buckets []string) string {
+	if len(buckets) > 1 {
+		return fmt.Sprintf("%d buckets", len(buckets))
+	}
+	return fmt.Sprintf("bucket %q", buckets[0])
 }

@@ -11,8 +11,10 @@ import (
 	"github.com/shearpin/shearpin/actors"
 	"github.com/shearpin/shearpin/actors/task"
 	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/backlog"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
 	"github.com/shearpin/shearpin/rebalance/internal/erase"
+	"github.com/shearpin/shearpin/rebalance/internal/guardrail"
 	"github.com/shearpin/shearpin/rebalance/internal/health"
 	"github.com/shearpin/shearpin/rebalance/internal/nodes"
 	"github.com/shearpin/shearpin/rebalance/internal/publish"
@@ -50,6 +52,7 @@ type Parts struct {
 	Guard     *nodes.Guard
 	Health    *health.Monitor
 	Needed    nodes.NeededNodes
+	Guardrail *guardrail.Guard
 
 	Publisher *publish.Publisher
 	Events    *actors.Bus[cluster.Event]
@@ -75,6 +78,8 @@ type Janitor struct {
 	// that the manager can rebuild them.
 	Shortened actors.Bus[ShortenedBucket]
 	runs      atomic.Int64
+	// storedStalls is what the store had when the manager started.
+	storedStalls backlog.Stalls
 }
 
 // ShortenedBucket is the event that a repair has dropped replicas from a bucket's chains, so that

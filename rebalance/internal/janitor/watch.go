@@ -31,6 +31,10 @@ func (p *process) Init(c *actors.Context) error {
 			p.reloadRefused(ctx)
 			return nil
 		})
+		c.Go(func(ctx context.Context) any {
+			p.shareStalls(ctx)
+			return nil
+		})
 	}
 	return nil
 }

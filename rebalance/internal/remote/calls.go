@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/shearpin/shearpin/actors/task"
+	"github.com/shearpin/shearpin/rebalance/internal/backlog"
 	"github.com/shearpin/shearpin/rebalance/internal/bucketworker"
 	"github.com/shearpin/shearpin/rebalance/internal/handover"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/wire"
@@ -56,6 +57,11 @@ func (ag *Agents) Probe(ctx context.Context, witness, node string) (gone bool, e
 // handover, which the node makes before it stops.
 func (ag *Agents) AnswerStop(ctx context.Context, node string, a handover.Answer) error {
 	return ag.callOptional(ctx, node, wire.HandoverRequest, a, new(struct{}))
+}
+
+// TellStalls tells a node's agent which disks the manager knows to have stalled.
+func (ag *Agents) TellStalls(ctx context.Context, node string, stalls backlog.Stalls) error {
+	return ag.callOptional(ctx, node, wire.StallsRequest, stalls, new(struct{}))
 }
 
 // ErrUsersUnmanaged means that an agent cannot change the users of its engine.

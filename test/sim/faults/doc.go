@@ -46,6 +46,12 @@
 //   - The status doesn't keep advising to wait for a failover that doesn't come.
 //   - A stopped flusher is reported, and only leads to a failover under disk_period.
 //
+// The step "guard" judges full, stalled and slow disks, as in TestRandomDisks:
+//
+//   - From 20 s after it can be known that no copy of a vbucket can store a write, none is
+//     acknowledged.
+//   - A node only refuses writes if it has such a vbucket, or had one a moment ago.
+//
 // The checks allow for two limits that the manual states. A failover may be refused if the node was
 // lost together with the manager, during a move or in a bucket's first 2 s. After a crash without a
 // failover, the load may stay uneven.

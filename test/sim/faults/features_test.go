@@ -6,8 +6,10 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
 
 	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/rebalance/testdata/bridge"
@@ -29,6 +31,7 @@ import (
 //	graceful NODE                    fail it over gracefully
 //	damage KIND SLOT NODE            see [world.damageCopy]
 //	forced                           the following steps may leave only the damaged copy
+//	guard DURATION                   see [world.guardWrites]
 //	recover                          end all faults, and follow the advice
 //
 // [world.drive] has further steps.
@@ -52,6 +55,11 @@ func (w *world) use(words []string) (outcome string) {
 		return ""
 	case "recover":
 		w.recover()
+		return ""
+	case "guard":
+		d, err := time.ParseDuration(words[1])
+		require.NoError(w.t, err)
+		w.guardWrites(d)
 		return ""
 	case "edit":
 		err = w.editBucket(w.bucket(words[1]), words[2])

@@ -39,6 +39,12 @@ func (n *nodes) all() []string {
 	return slices.Sorted(maps.Values(n.addrs))
 }
 
+func (n *nodes) names() []string {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	return slices.Sorted(maps.Keys(n.addrs))
+}
+
 // find looks up a node's endpoint for [dcp.Options].
 func (n *nodes) find(node string) (endpoint kv.Endpoint, ok bool) {
 	if node == n.own {

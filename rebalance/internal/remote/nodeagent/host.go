@@ -27,8 +27,10 @@ import (
 	"github.com/shearpin/shearpin/dcp"
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/backlog"
 	"github.com/shearpin/shearpin/rebalance/internal/bucketworker"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
+	"github.com/shearpin/shearpin/rebalance/internal/guardrail"
 	"github.com/shearpin/shearpin/rebalance/internal/handover"
 	"github.com/shearpin/shearpin/rebalance/internal/health"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/engine"
@@ -89,6 +91,7 @@ type Host struct {
 	connections       *engineconn.Connections
 	dial              engineconn.Dial
 	pool              *bucketworker.Pool
+	guardrail         *guardrail.Guard
 	users             *users
 	reportedStopping  chan struct{}
 	stops             *handover.Relay
@@ -137,6 +140,10 @@ func Open(ctx context.Context, o Options) (*Host, error) {
 			}
 		},
 	})
+	h.guardrail = &guardrail.Guard{
+		Guarded: func() []string { return []string{o.Node} }, Members: h.nodes.names, Workers: h.pool, Dial: h.dial,
+		Log: o.Log.With("part", "guardrail"),
+	}
 	if err := h.start(ctx); err != nil {
 		return nil, errors.Join(err, h.Close(ctx))
 	}
@@ -185,6 +192,7 @@ func (h *Host) tree() supervisor.Spec {
 			h.pool.Child(),
 			supervisor.Worker("server", func() actors.Process { return &serverProcess{host: h} }, actors.WithKind("server")),
 			h.newWatch().Child(),
+			h.guardrail.Child(),
 		},
 	}
 }
@@ -354,6 +362,10 @@ func (s *serverProcess) open(c *actors.Context) error {
 	requests := map[string]engine.Handler{
 		wire.DemoteRequest: {Changes: true, Do: h.demote}, wire.TreeRequest: {Do: h.describe}, wire.ProbeRequest: query(h.probe),
 		wire.UsersRequest: change(h.users.set), wire.LogRequest: query(h.engineLog), wire.SaveRequest: query(h.save),
+		wire.StallsRequest: query(func(_ context.Context, _ string, stalls backlog.Stalls) (any, error) {
+			h.guardrail.Learn(stalls)
+			return struct{}{}, nil
+		}),
 		wire.HandoverRequest: change(h.answerStop),
 	}
 	maps.Copy(requests, s.engine.Handlers())

@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/shearpin/shearpin/rebalance/internal/backlog"
 	"github.com/shearpin/shearpin/rebalance/internal/handover"
 	"github.com/shearpin/shearpin/rebalance/internal/util/errdata"
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
@@ -27,7 +28,7 @@ var requests = map[string][]any{
 	ExchangeRequest: {Order{}}, TreeRequest: {End{}, Branch{}},
 	ExpectRequest: {Expect{}}, DemoteRequest: {Demote{}, Demoted{}}, LeaveRequest: {},
 	ProbeRequest: {Probe{}, Probed{}}, UsersRequest: {Users{}, UsersSet{}}, LogRequest: {Log{}, LogTail{}},
-	SaveRequest: {workercmd.Save{}, workercmd.Saved{}}, HandoverRequest: {handover.Answer{}},
+	SaveRequest: {workercmd.Save{}, workercmd.Saved{}}, HandoverRequest: {handover.Answer{}}, StallsRequest: {backlog.Stalls{}},
 }
 
 // Managers and agents of neighbouring releases talk to each other.

@@ -139,6 +139,7 @@ const (
 	LogRequest       = "log"       // Log, LogTail
 	SaveRequest      = "save"      // workercmd.Save, workercmd.Saved
 	HandoverRequest  = "handover"  // handover.Answer
+	StallsRequest    = "stalls"    // backlog.Stalls
 	LeaveRequest     = "leave"     // none; the agent ends all replications and leaves the cluster
 )
 
@@ -156,7 +157,7 @@ const EphemeralFeature = "ephemeral"
 // Features are the requests and capabilities that were added after the first release with agents.
 var Features = []string{
 	ExchangeRequest, TreeRequest, ProbeRequest, UsersRequest, LogRequest,
-	SaveRequest, AttachmentsFeature, MaxValueFeature, EphemeralFeature, HandoverRequest,
+	SaveRequest, AttachmentsFeature, MaxValueFeature, EphemeralFeature, HandoverRequest, StallsRequest,
 }
 
 // Log asks for the end of the engine's log, up to a size in bytes.
