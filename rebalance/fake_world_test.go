@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"net"
 	"slices"
 	"strings"
 	"sync"
@@ -672,6 +673,10 @@ func (k *fakeKV) Manifest(context.Context) (kv.Manifest, error) {
 		return node.manifest, nil
 	}
 	return kv.Manifest{}, errDown
+}
+
+func (*fakeKV) OpenProducer(context.Context, string) (net.Conn, error) {
+	return nil, mcbp.StatusNotSupported
 }
 
 func (*fakeKV) Client(context.Context) (*kv.Client, error) { return nil, mcbp.StatusNotSupported }

@@ -11,6 +11,7 @@ import (
 
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 	"github.com/shearpin/shearpin/rebalance/internal/util/hoststat"
+	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
 // Command is a request to an engine, as plain data that can be encoded as JSON. R is the type of
@@ -30,6 +31,8 @@ type Engine struct {
 	Publishing *KeyedLock
 	// Meter measures the engine's machine. It is nil unless this process runs on that machine.
 	Meter *hoststat.Meter
+	// Fenced has the bucket's actives that the node's agent has stopped, because it was cut off.
+	Fenced map[uint16]workercmd.Stopped
 }
 
 // Order is a command in transit.
@@ -142,6 +145,8 @@ var Kinds = []Kind{
 	kind[Erase]("erase", replacesBucket),
 	kind[Admit]("admit", changes),
 	kind[Shut]("shut", changes),
+	kind[Drain]("drain", changes),
+	kind[Revive]("revive", changes),
 	kind[Demote]("demote", changes),
 	kind[ReleaseSnapshots]("release_snapshots", changes),
 }

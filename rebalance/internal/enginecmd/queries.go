@@ -60,10 +60,20 @@ type ReadCopies struct {
 
 // Do implements [Command].
 func (c ReadCopies) Do(ctx context.Context, at Engine) (map[uint16]kv.VBucketInfo, error) {
+	read := at.VBucketStates
 	if c.Items {
-		return at.VBuckets(ctx)
+		read = at.VBuckets
 	}
-	return at.VBucketStates(ctx)
+	copies, err := read(ctx)
+	// A fence only suspends an active. So it counts as one, for example when the map is rebuilt from
+	// the copies.
+	for vb, fenced := range at.Fenced {
+		if info := copies[vb]; fenced.Matches(info) {
+			info.State, info.Topology = mcbp.VBucketActive, fenced.Topology
+			copies[vb] = info
+		}
+	}
+	return copies, err
 }
 
 // ReadCopy asks for the details of one copy, to show to users.

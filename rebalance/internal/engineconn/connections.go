@@ -45,7 +45,7 @@ func (c *Connections) Dial(find func(node string) (endpoint func() kv.Endpoint, 
 
 func (c *Connections) dial(node string, endpoint func() kv.Endpoint, bucket string, log *slog.Logger) KV {
 	s := sessionKV{
-		session: kv.NewSessionFrom(endpoint, bucket, log), owner: c, node: node, bucket: bucket,
+		session: kv.NewSessionFrom(endpoint, bucket, log), endpoint: endpoint, owner: c, node: node, bucket: bucket,
 		incarnation: new(atomic.Pointer[knownIncarnation]), admitted: new(atomic.Pointer[admission]),
 	}
 	c.mu.Lock()

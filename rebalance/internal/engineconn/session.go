@@ -6,6 +6,7 @@ import (
 	"context"
 	"errors"
 	"log/slog"
+	"net"
 	"sync/atomic"
 	"time"
 
@@ -64,6 +65,8 @@ type KV interface {
 	Pin(ctx context.Context) (pinned KV, incarnation string, err error)
 	// Client returns the current connection.
 	Client(ctx context.Context) (*kv.Client, error)
+	// OpenProducer opens another connection to the bucket, for DCP streams. The caller must close it.
+	OpenProducer(ctx context.Context, name string) (net.Conn, error)
 	// Reset closes the connection, so that every call on it fails.
 	Reset()
 	Close() error
@@ -74,7 +77,8 @@ type Dial func(node, bucket string) (KV, error)
 
 // sessionKV implements [KV] with a kv.Session.
 type sessionKV struct {
-	session *kv.Session
+	session  *kv.Session
+	endpoint func() kv.Endpoint
 	// pinned is set in a view that [KV].Pin has returned. All calls then use this connection, and
 	// fail instead of reconnecting.
 	pinned      *kv.Client
@@ -270,6 +274,10 @@ func (s sessionKV) Client(ctx context.Context) (*kv.Client, error) {
 		return s.pinned, nil
 	}
 	return s.session.Client(ctx)
+}
+
+func (s sessionKV) OpenProducer(ctx context.Context, name string) (net.Conn, error) {
+	return kv.OpenDCP(ctx, s.endpoint(), kv.DCPOpen{Bucket: s.bucket, Name: name, Role: kv.Producer})
 }
 
 func (s sessionKV) Reset() { s.session.Reset() }

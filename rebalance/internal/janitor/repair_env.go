@@ -8,7 +8,6 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
@@ -93,10 +92,12 @@ func (w repairWorkers) Demote(ctx context.Context, bucket, node string, vbs []ui
 	return w.parts.Demoter.Demote(ctx, bucket, node, func(vb uint16) bool { return slices.Contains(vbs, vb) })
 }
 
-func (w repairWorkers) Quiesce(
-	ctx context.Context, bucket, node string, enough func(context.Context, map[uint16]kv.VBucketInfo) bool,
-) (*workercmd.Block, error) {
+func (w repairWorkers) Quiesce(ctx context.Context, bucket, node string, enough nodes.Enough) (*workercmd.Block, error) {
 	return w.parts.Demoter.Quiesce(ctx, bucket, node, enough)
+}
+
+func (w repairWorkers) Drain(ctx context.Context, bucket, node string, block workercmd.Block, enough nodes.Enough) error {
+	return w.parts.Demoter.Drain(ctx, bucket, node, block, enough)
 }
 
 func (w repairWorkers) Admit(ctx context.Context, bucket, node string, block workercmd.Block) error {

@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"github.com/shearpin/shearpin/actors/task"
-	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
@@ -113,61 +112,6 @@ func (d *Demoter) demoteByAgent(
 		err = errDemoting
 	}
 	return err
-}
-
-// quiesceInterval is the time between two checks of a quiesced node's copies.
-const quiesceInterval = 10 * time.Millisecond
-
-// Quiesce stops writes on a node that is about to be failed over. It then polls the state of the
-// node's copies, until the given function accepts that state or the timeout expires.
-//
-// Pass the returned [workercmd.Block] to [Demoter.Admit] to allow writes again. The Block is nil if
-// Quiesce hasn't stopped any writes, for example because the node was already refusing clients
-// after a restart.
-func (d *Demoter) Quiesce(
-	ctx context.Context, bucket, node string, enough func(context.Context, map[uint16]kv.VBucketInfo) bool,
-) (*workercmd.Block, error) {
-	ctx, cancel := context.WithTimeout(ctx, demoteTimeout)
-	defer cancel()
-	if err := d.guard.Pass(ctx, quiesce, bucket, node); err != nil {
-		return nil, err
-	}
-	result, err := enginecmd.Ask(ctx, d.send, 0, node, bucket, enginecmd.Shut{})
-	if err != nil || !result.Admitted {
-		return nil, err
-	}
-	block := &workercmd.Block{Load: result.Load, UUIDs: make(map[uint16]uint64, len(result.Copies))}
-	for vb, info := range result.Copies { // from the first reading, because a later one might be from after a restart
-		block.UUIDs[vb] = info.UUID
-	}
-	for copies := result.Copies; ; {
-		if err != nil || (copies != nil && enough(ctx, copies)) {
-			return block, err
-		}
-		if !pause(ctx, quiesceInterval) {
-			return block, ctx.Err()
-		}
-		copies, err = enginecmd.Ask(ctx, d.send, 0, node, bucket, enginecmd.ReadCopies{})
-	}
-}
-
-// Admit lets clients write to a node again after [Demoter.Quiesce]. The argument block is the
-// result of that call.
-//
-// Traffic stays disabled if the engine has restarted since, or if clients could write to a copy on
-// the node that the map no longer names as the active.
-func (d *Demoter) Admit(ctx context.Context, bucket, node string, block workercmd.Block) error {
-	doc, err := d.buckets.Get(ctx, bucket)
-	if err != nil {
-		return err
-	}
-	admit := enginecmd.Admit{Own: []uint16{}, Load: block.Load, UUIDs: map[uint16]uint64{}}
-	for i, chain := range doc.Map {
-		if vb := uint16(i); chain.Active() == node {
-			admit.Own, admit.UUIDs[vb] = append(admit.Own, vb), block.UUIDs[vb]
-		}
-	}
-	return enginecmd.Exec(ctx, d.send, demoteTimeout, node, bucket, admit)
 }
 
 // LostBy returns a function that reports whether a vbucket no longer has a copy on node, according

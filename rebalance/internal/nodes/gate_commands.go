@@ -40,9 +40,9 @@ func purposeOfChange(command any) Purpose {
 		}
 
 	// These commands are safe even with an outdated store. Prepare fences out an older operation,
-	// and Shut locks clients out of a node before a failover. Admit must be allowed too, or nothing
-	// could undo the Shut.
-	case workercmd.Prepare, enginecmd.Shut, enginecmd.Admit:
+	// and Shut locks clients out of a node before a failover. Admit and Revive must be allowed too,
+	// or nothing could undo a Shut or a Drain.
+	case workercmd.Prepare, enginecmd.Shut, enginecmd.Admit, enginecmd.Revive:
 		return whileHeld
 
 	// Unlike other changes, these don't have to wait until the store is confirmed as up to date,

@@ -76,6 +76,10 @@ func (askWorkers) Quiesce(
 	return nil, errors.ErrUnsupported
 }
 
+func (askWorkers) Drain(context.Context, string, string, workercmd.Block, func(context.Context, map[uint16]kv.VBucketInfo) bool) error {
+	return errors.ErrUnsupported
+}
+
 func (a askWorkers) Ask(_ context.Context, _ time.Duration, _, node string, c workercmd.Command) (any, error) {
 	return a(node, c)
 }

@@ -283,6 +283,10 @@ func (modelWorkers) Quiesce(
 	return nil, errModelDown
 }
 
+func (modelWorkers) Drain(context.Context, string, string, workercmd.Block, func(context.Context, map[uint16]kv.VBucketInfo) bool) error {
+	return errModelDown
+}
+
 func (m modelMaps) Get(context.Context, string) (store.BucketDoc, error) { return m.doc(), nil }
 
 func (m modelMaps) UpdateChains(_ context.Context, _ string, _ uint64, changes ...store.ChainChange) error {

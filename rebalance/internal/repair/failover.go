@@ -1,9 +1,11 @@
 package repair
 
 import (
+	"cmp"
 	"context"
 	"maps"
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/shearpin/shearpin/dcp/mcbp"
@@ -136,6 +138,10 @@ type failover struct {
 	// blocked has the failed-over nodes on which this failover has blocked writes, and has to allow
 	// them again at its end: see quiesce.go.
 	blocked map[string]*workercmd.Block
+	// lastSeqnos maps the vbuckets of those nodes' actives to the seqnos of their last visible
+	// changes, as uint64. quiesced is when the failover began to block writes.
+	lastSeqnos sync.Map
+	quiesced   time.Time
 	// silent lists the failed-over nodes that don't respond. The failover doesn't try to demote
 	// their actives.
 	//
@@ -326,7 +332,9 @@ func (f *failover) decide(p *poll, vb uint16) FailoverDecision {
 	c.WasEmpty = p.known.WasEmpty(vb, c.Chain.Active())
 	survivors := lists.Exclude(c.Chain, f.nodes...)
 	c.FailedOver = f.nodes
-	c.Lacks = p.known.Lacks(vb, c.Chain, survivors)
+	if c.Lacks = p.known.Lacks(vb, c.Chain, survivors); c.Lacks == nil || c.Lacks.InSync {
+		c.Lacks = cmp.Or(f.knownToLack(p, vb), c.Lacks)
+	}
 	c.Endangered = p.known.Endangered(vb, c.Chain, survivors)
 	for node, answer := range p.answers {
 		if producer := answer.Streams[vb]; slices.Contains(f.nodes, producer) {

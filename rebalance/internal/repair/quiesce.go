@@ -9,6 +9,7 @@ import (
 
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/dcp/mcbp"
+	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
@@ -19,8 +20,10 @@ import (
 // non-durable writes. Any change that wasn't replicated would also make its copies look diverged
 // for ever.
 //
-// So the failover first quiesces the node: it makes the node refuse writes, and gives its replicas
-// a moment to catch up. The node still serves deletes and touches meanwhile, and these may be lost.
+// So the failover first quiesces the node, in two steps. It makes the node refuse writes, and waits
+// for the replicas to catch up and for the durable writes to complete. The node still serves reads,
+// deletes and touches meanwhile. So the failover then drains the actives, which stops those too, and
+// waits for the replicas again. A vbucket whose replicas lack a change even then isn't failed over.
 
 // findSlow sets f.slow to the nodes on which the failover shouldn't try to block writes. A slow
 // node might apply the block but reply too late, and the failover would never lift it.
@@ -38,26 +41,78 @@ func (f *failover) findSlow() {
 // quiesce blocks writes on the nodes being failed over, and waits for their replicas to catch up.
 // It skips dead and hung nodes.
 func (f *failover) quiesce(ctx context.Context) {
+	f.quiesced = f.now().UTC()
 	f.silent = lists.Union(f.unreachable, lists.Keep(f.nodes, func(node string) bool { return !f.Workers.Heard(node) }))
 	serving := lists.Keep(lists.Exclude(f.nodes, lists.Union(f.silent, f.slow)...), func(node string) bool {
 		return slices.ContainsFunc(f.doc.Map, func(chain vbmap.Chain) bool { return chain.Active() == node })
 	})
-	blocked, failed := engineconn.Each(serving, func(node string) (*workercmd.Block, error) {
-		var progress catchUp
-		block, err := f.Workers.Quiesce(ctx, f.bucket, node, func(ctx context.Context, actives map[uint16]kv.VBucketInfo) bool {
-			others := f.queryWithin(ctx, stallTimeout, f.ready)
-			return progress.isDone(time.Now(), countUnreplicated(f.doc.Map, node, !f.Workers.WritesFail(node), actives, others))
-		})
-		if block != nil {
-			// The node now refuses writes, so any error comes from waiting for the replicas to
-			// catch up. Ignore it, because the failover compares the copies later anyway.
-			err = nil
-		}
-		return block, err
-	})
+	blocked, failed := engineconn.Each(serving, func(node string) (*workercmd.Block, error) { return f.quiesceNode(ctx, node) })
 	maps.DeleteFunc(blocked, func(_ string, block *workercmd.Block) bool { return block == nil })
 	f.blocked = blocked
 	f.silent = append(f.silent, lists.Keep(serving, func(node string) bool { return errors.Is(failed[node], context.DeadlineExceeded) })...)
+}
+
+// quiesceNode quiesces one node. The result is nil unless the node now refuses writes.
+func (f *failover) quiesceNode(ctx context.Context, node string) (*workercmd.Block, error) {
+	var progress catchUp
+	var own map[uint16]kv.VBucketInfo
+	var others map[string]workercmd.Copies
+	haveCaughtUp := func(ctx context.Context, copies map[uint16]kv.VBucketInfo) bool {
+		own, others = copies, f.queryWithin(ctx, stallTimeout, f.ready)
+		return progress.isDone(time.Now(), countUnreplicated(f.doc.Map, node, !f.Workers.WritesFail(node), own, others))
+	}
+	block, err := f.Workers.Quiesce(ctx, f.bucket, node, haveCaughtUp)
+	if block == nil {
+		return nil, err
+	}
+	if block.Drained = f.drainable(node, own, others); err == nil && len(block.Drained) > 0 {
+		progress = catchUp{}
+		err = f.Workers.Drain(ctx, f.bucket, node, *block, haveCaughtUp)
+	}
+	if err != nil { // the failover compares the copies later anyway
+		f.log("failover").Warn("node_not_drained", "node", node, "err", err)
+	}
+	for vb, info := range own {
+		if int(vb) < len(f.doc.Map) && f.doc.Map[vb].Active() == node && block.Copies[vb].State == mcbp.VBucketActive {
+			f.lastSeqnos.Store(vb, info.VisibleSeqno)
+		}
+	}
+	return block, nil
+}
+
+// drainable returns the vbuckets whose actives on a node are worth draining. A replica must be
+// following the active, and the failover must be likely to go through, because a drained active
+// serves no reads.
+func (f *failover) drainable(node string, own map[uint16]kv.VBucketInfo, others map[string]workercmd.Copies) (vbs []uint16) {
+	for i, chain := range f.doc.Map {
+		vb := uint16(i)
+		if chain.Active() != node || own[vb].State != mcbp.VBucketActive || len(f.unfenced[vb]) > 0 {
+			continue
+		}
+		isFed := func(replica string) bool { return others[replica].Streams[vb] == node }
+		// A node that isn't ready might be completing a takeover, so the active couldn't be revived.
+		mayMove := f.doc.Target != nil && len(lists.Exclude(f.doc.Target[vb].Members(), lists.Union(f.ready, f.nodes)...)) > 0
+		if slices.ContainsFunc(chain.Replicas(), isFed) && !mayMove {
+			vbs = append(vbs, vb)
+		}
+	}
+	return vbs
+}
+
+// lastMoments is how far a replica that counts as in sync may be behind its active.
+const lastMoments = 5 * time.Second
+
+// knownToLack returns the loss if no surviving copy of a vbucket has the last change that clients
+// have seen on its quiesced active, and otherwise nil.
+func (f *failover) knownToLack(p *poll, vb uint16) *cluster.PossibleLoss {
+	last, isKnown := f.lastSeqnos.Load(vb)
+	for _, answer := range p.answers {
+		isKnown = isKnown && answer.Copies[vb].HighSeqno < last.(uint64)
+	}
+	if !isKnown {
+		return nil
+	}
+	return &cluster.PossibleLoss{Since: f.quiesced.Add(-lastMoments)}
 }
 
 // admit lifts the block on writes that [failover.quiesce] has put on the failed-over nodes. These
@@ -84,7 +139,7 @@ func (f *failover) admit(ctx context.Context) {
 
 // countUnreplicated measures how much a node still has to replicate after its writes were blocked.
 // It is given the node's own copies, and the copies that the other servers have reported. For each
-// of the node's actives that still streams to a replica, it adds up:
+// of the node's actives, drained or not, that still streams to a replica, it adds up:
 //   - The changes that no replica has received yet. Replicas without a stream from the node are
 //     ignored, because they will get nothing more.
 //   - One, if a durable write is neither committed nor aborted. If persists is false, the node
@@ -95,7 +150,7 @@ func countUnreplicated(
 	for i, chain := range chains {
 		vb := uint16(i)
 		info := actives[vb]
-		if chain.Active() != node || info.State != mcbp.VBucketActive {
+		if chain.Active() != node || (info.State != mcbp.VBucketActive && info.State != mcbp.VBucketDead) {
 			continue
 		}
 		fed, arrived := false, uint64(0)
@@ -108,7 +163,7 @@ func countUnreplicated(
 			continue
 		}
 		count += info.HighSeqno - min(info.HighSeqno, arrived)
-		if hasUndecidedWrites(info, persists) {
+		if info.State == mcbp.VBucketActive && hasUndecidedWrites(info, persists) {
 			count++
 		}
 	}
@@ -130,7 +185,7 @@ func hasUndecidedWrites(active kv.VBucketInfo, persists bool) bool {
 }
 
 // stallTimeout is how long [failover.quiesce] keeps waiting for replicas that have stopped catching
-// up. It is below the overall timeout of [Workers].Quiesce.
+// up.
 const stallTimeout = time.Second
 
 // catchUp detects when replicas stop catching up with a node whose writes have been blocked. It

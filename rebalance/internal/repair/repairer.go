@@ -81,7 +81,12 @@ type Workers interface {
 	Quiesce(ctx context.Context, bucket, node string, enough func(
 		context.Context, map[uint16]kv.VBucketInfo,
 	) bool) (*workercmd.Block, error)
-	// Admit undoes Quiesce, unless the engine has restarted since.
+	// Drain follows Quiesce. It sets the actives in block.Drained to dead without ending their
+	// streams, and then polls as Quiesce does.
+	Drain(ctx context.Context, bucket, node string, block workercmd.Block, enough func(
+		context.Context, map[uint16]kv.VBucketInfo,
+	) bool) error
+	// Admit undoes Quiesce and Drain, unless the engine has restarted since.
 	Admit(ctx context.Context, bucket, node string, block workercmd.Block) error
 	// Newest returns the time of the newest change in a node's active copies, or the zero time if
 	// there is none. The node has to open every data file to answer.

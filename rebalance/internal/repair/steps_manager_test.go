@@ -383,6 +383,11 @@ func (a workers) Quiesce(
 	return &workercmd.Block{Load: r.node.incarnationID()}, nil
 }
 
+// Drain is never called, because Quiesce shows the failover no copies.
+func (workers) Drain(context.Context, string, string, workercmd.Block, func(context.Context, map[uint16]kv.VBucketInfo) bool) error {
+	return errFailed
+}
+
 func (a workers) Admit(_ context.Context, _, node string, block workercmd.Block) error {
 	return a.m.step(node, command{verb: "admit", incarnation: block.Load})
 }

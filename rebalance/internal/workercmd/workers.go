@@ -5,6 +5,8 @@ import (
 	"time"
 
 	"github.com/shearpin/shearpin/actors"
+	"github.com/shearpin/shearpin/dcp/kv"
+	"github.com/shearpin/shearpin/dcp/mcbp"
 )
 
 // Workers gives access to the workers of all buckets on all nodes, local or remote. The methods may
@@ -47,10 +49,29 @@ type Confirmed map[uint16]uint64
 // allowed again, it is used to check that the same engine has been running ever since.
 //
 // Its Load field is the ID from [Copies].Load, which changes at a restart. In case the node reports
-// no such ID, the UUIDs field has each copy's UUID, which changes after a crash.
+// no such ID, the UUIDs in the field Copies change after a crash.
 type Block struct {
-	Load  string
-	UUIDs map[uint16]uint64
+	Load   string
+	Copies map[uint16]kv.VBucketInfo
+	// Drained lists the actives that the failover may have set to dead, to keep deletes out too.
+	Drained []uint16
+}
+
+// Stopped describes an active at the moment when it was set to dead, although no other copy had
+// replaced it yet.
+type Stopped struct {
+	UUID     uint64     `json:"uuid"`
+	Topology [][]string `json:"topology,omitempty"`
+}
+
+// StoppedFrom describes an active that is about to be stopped.
+func StoppedFrom(active kv.VBucketInfo) Stopped {
+	return Stopped{UUID: active.UUID, Topology: active.Topology}
+}
+
+// Matches reports whether a copy is still stopped. One that has been active again has a new UUID.
+func (s Stopped) Matches(now kv.VBucketInfo) bool {
+	return now.State == mcbp.VBucketDead && now.UUID == s.UUID
 }
 
 // Answer is a worker's answer to any [Command]. Err is the original error with its type.

@@ -20,6 +20,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/util/errdata"
 	"github.com/shearpin/shearpin/rebalance/internal/util/hoststat"
 	"github.com/shearpin/shearpin/rebalance/internal/vbstream"
+	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
 // Caller sends a request to a node's agent and waits for the answer. Errors keep their types.
@@ -57,6 +58,8 @@ type Options struct {
 	Dial engineconn.Dial
 	// AddProblems adds the agent's own problems to a report about the host. It may be nil.
 	AddProblems func(context.Context, *health.Report)
+	// Fenced returns [enginecmd.Engine].Fenced for a bucket. It may be nil.
+	Fenced func(bucket string) map[uint16]workercmd.Stopped
 	// IdleSince lets health checks skip idle buckets. It may be nil.
 	IdleSince health.IdleSince
 	// Frozen is how long the engine may send nothing during a request before it counts as frozen.
@@ -143,6 +146,9 @@ func (e *Engine) Do(
 		// Commands that publish the same bucket's map take the same lock, so that concurrent
 		// requests can't replace a newer map with an older one.
 		at.Publishing, at.Meter = &e.publishing, e.Meter
+		if e.Fenced != nil {
+			at.Fenced = e.Fenced(bucket)
+		}
 		answer, err = do(ctx, at)
 		return err
 	})

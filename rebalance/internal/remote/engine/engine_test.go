@@ -20,6 +20,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 	"github.com/shearpin/shearpin/rebalance/internal/util/errdata"
+	"github.com/shearpin/shearpin/rebalance/internal/vbstream"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -148,6 +149,7 @@ func TestEnginesAnswerTheSameThroughTheirAgents(t *testing.T) {
 		ask(enginecmd.Demote{VBuckets: []uint16{3}}), ask(enginecmd.Survey{}), ask(enginecmd.MeasureDisk{Directory: "data"}),
 		ask(enginecmd.ReadFileSupport{Bucket: true}), ask(enginecmd.CountDownloads{}), ask(enginecmd.ReleaseSnapshots{}),
 		ask(enginecmd.Unload{Bucket: "orders", Load: "an earlier load"}),
+		ask(enginecmd.Drain{Actives: []vbstream.Active{{VB: 2}}}), ask(enginecmd.Revive{Load: "an earlier load"}),
 		func(ctx context.Context, send enginecmd.Send) (any, error) {
 			if err := enginecmd.Exec(ctx, send, 0, "n1", "orders", enginecmd.Admit{}); err != nil {
 				return nil, err

@@ -2,6 +2,7 @@ package released
 
 import (
 	"context"
+	"net"
 	"time"
 
 	"github.com/shearpin/shearpin/dcp/kv"
@@ -141,6 +142,10 @@ func (c connection) Compact(ctx context.Context, vb uint16, purge time.Time) err
 
 func (c connection) Manifest(ctx context.Context) (kv.Manifest, error) {
 	return answered[kv.Manifest](ctx, c, "manifest", question{})
+}
+
+func (connection) OpenProducer(context.Context, string) (net.Conn, error) {
+	return nil, mcbp.StatusNotSupported
 }
 
 func (connection) Client(context.Context) (*kv.Client, error) { return nil, mcbp.StatusNotSupported }
