@@ -21,6 +21,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/compaction"
 	"github.com/shearpin/shearpin/rebalance/internal/comparison"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
+	"github.com/shearpin/shearpin/rebalance/internal/fence"
 	"github.com/shearpin/shearpin/rebalance/internal/guardrail"
 	"github.com/shearpin/shearpin/rebalance/internal/healing"
 	"github.com/shearpin/shearpin/rebalance/internal/health"
@@ -114,6 +115,7 @@ type Cluster struct {
 	clientCheck *clientcheck.Checker
 
 	autoFailover *healing.Service
+	fences       *fence.Keeper
 	users        *users.Service
 	// reconciling is a semaphore that serialises calls of [Cluster.Reconcile], and guards owner.
 	reconciling chan struct{}
@@ -249,6 +251,7 @@ func (c *Cluster) tree() supervisor.Spec {
 					worker(janitor.Name, c.janitor.Process),
 					c.control.Child(),
 					worker(healing.Name, c.autoFailover.Process),
+					worker(fence.Name, c.fences.Process),
 					worker(users.Name, c.users.Process),
 					worker(scrub.Name, c.scrubber.Process),
 					worker(clientcheck.Name, c.clientCheck.Process),

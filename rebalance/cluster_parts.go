@@ -18,6 +18,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 	"github.com/shearpin/shearpin/rebalance/internal/failover"
+	"github.com/shearpin/shearpin/rebalance/internal/fence"
 	"github.com/shearpin/shearpin/rebalance/internal/findings"
 	"github.com/shearpin/shearpin/rebalance/internal/guardrail"
 	"github.com/shearpin/shearpin/rebalance/internal/healing"
@@ -143,6 +144,7 @@ func newCluster(config Config, documents *store.Buckets, connect network) *Clust
 	c.janitor = c.newJanitor(snapshot)
 	c.buckets.Findings.Lose = c.janitor.Repairer.Lose
 	c.compactor = c.newCompactor(documents)
+	c.fences = c.newFences()
 	c.control = c.newControl(snapshot)
 	c.autoFailover = c.newAutoFailover(snapshot)
 	c.clientCheck = c.newClientCheck()
@@ -337,9 +339,18 @@ func (c *Cluster) newControl(snapshot *orchestrator.Snapshot) *orchestrator.Cont
 			Limits: c.limits, Log: c.log, Members: c.members, Buckets: c.buckets, Guard: n.Guard, Router: c.router, Health: c.health,
 			Repairer: c.janitor.Repairer, Events: c.events, Automatic: actors.NewBus[FailoverEnded](),
 		},
-		Planner: c.planner, Janitor: c.janitor, Publisher: c.publisher, Maintenance: c.maintenance,
+		Planner: c.planner, Janitor: c.janitor, Publisher: c.publisher, Maintenance: c.maintenance, Fences: c.fences,
 		Snapshot: snapshot, Resumes: c.members.AllWithAgents, Seed: c.config.Seed, ClosedError: c.closedError,
 	})
+}
+
+func (c *Cluster) newFences() *fence.Keeper {
+	_, shared := c.store.(store.Leased)
+	return &fence.Keeper{
+		Members: c.members, Buckets: c.buckets, Maintenance: c.maintenance, Shared: shared,
+		AutoFailover: func() AutoFailoverSettings { return c.autoFailover.Status().AutoFailoverSettings },
+		Agents:       c.router.Remote, Health: c.health, Guard: c.nodes.Guard, Log: c.log.With("part", fence.Name),
+	}
 }
 
 func (c *Cluster) newAutoFailover(snapshot *orchestrator.Snapshot) *healing.Service {

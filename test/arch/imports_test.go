@@ -41,7 +41,7 @@ var layers = [][]string{
 	{"~nodes", "~remote/nodeagent", "~users"},
 
 	// Work on the whole cluster.
-	{"~cache", "~comparison", "~failover", "~janitor", "~planner", "~scrub"},
+	{"~cache", "~comparison", "~failover", "~fence", "~janitor", "~planner", "~scrub"},
 	{"~rebalancer"},
 	{"~orchestrator"},
 	{"~healing", "~inspect"},

@@ -93,7 +93,14 @@ func (a *adoption) run(ctx context.Context) error {
 		a.log.Warn("collections_not_shared", "bucket", a.bucket, "err", err)
 	}
 	a.log.Warn("bucket_adopted", "bucket", a.bucket, "node", a.from, "generation", a.newest.Epoch, "revision", a.newest.Revision)
-	return a.Workers.Start(ctx, a.bucket, doc.Servers)
+	if err := a.Workers.Start(ctx, a.bucket, doc.Servers); err != nil {
+		return err
+	}
+	// A failover may follow at once, and must find the surviving actives.
+	if err := a.Fences.Lift(ctx, a.bucket); err != nil {
+		a.log.Warn("fence_not_lifted", "bucket", a.bucket, "err", err) // it is tried again every second
+	}
+	return nil
 }
 
 // doubtRecords discards or corrects the records that would do harm if they came from an outdated

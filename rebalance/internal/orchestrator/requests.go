@@ -22,6 +22,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
 	"github.com/shearpin/shearpin/rebalance/internal/erase"
 	"github.com/shearpin/shearpin/rebalance/internal/failover"
+	"github.com/shearpin/shearpin/rebalance/internal/fence"
 	"github.com/shearpin/shearpin/rebalance/internal/janitor"
 	"github.com/shearpin/shearpin/rebalance/internal/nodes"
 	"github.com/shearpin/shearpin/rebalance/internal/planner"
@@ -67,6 +68,7 @@ type Parts struct {
 	Planner       *planner.Planner
 	Janitor       *janitor.Janitor
 	Failovers     *failover.Failovers
+	Fences        *fence.Keeper
 	Publisher     *publish.Publisher
 	Maintenance   *catalog.MaintenanceWindow
 	NodesReturned *actors.Bus[nodes.NodeReturned]

@@ -2,6 +2,7 @@ package remote
 
 import (
 	"context"
+	"errors"
 	"maps"
 	"reflect"
 	"slices"
@@ -136,6 +137,11 @@ func (p *peer) sendUpdate(ctx context.Context, key updateKey, update any) error 
 	case wire.EndRequest:
 		_, err := p.reconcile(ctx, key.about)
 		return err
+	case wire.ArmRequest:
+		if err := p.call(ctx, key.request, "", update, nil); !errors.As(err, new(*wire.UnknownRequest)) {
+			return err
+		}
+		return nil // the agent gets the order again when it restarts for its upgrade
 	case wire.NodeRequest:
 		return p.call(ctx, key.request, "", update, nil)
 	}

@@ -169,6 +169,7 @@ type machine struct {
 	ballast string
 	// saved is a folder with an earlier copy of the engine's files.
 	saved string
+	fence fenceWatch
 	// handover delivers the result of an announced stop. It is nil if there is none.
 	handover chan error
 	// daemon says how to start a real engine.

@@ -131,7 +131,7 @@ func (w *world) updateIsolation(m *machine) {
 		})
 	})
 	m.abandoned = m.abandoned && !w.reaches(m.name)
-	w.isolate(m, isolated || m.abandoned || m.readOnly, time.Now()) // an agent without a disk can't stop its clients before a failover
+	w.isolate(m, isolated || m.abandoned, time.Now())
 }
 
 func (w *world) isolate(m *machine, isolated bool, since time.Time) {

@@ -179,14 +179,18 @@ func (w *world) failOver(ctx context.Context, request rebalance.FailoverRequest)
 	for _, at := range w.allVBuckets() {
 		actives[at] = w.activeOf(at)
 	}
+	answering := w.nodesThatAre(working, request.Nodes)
 	var report *rebalance.FailoverReport
 	var err error
 	w.withTrap(func() { report, err = w.manager.Failover(ctx, request) })
 	if err != nil {
 		return err
 	}
-	for _, node := range request.Nodes { // for a node that is alive, the hard failover is the fault
-		w.ledger.recordFailure(node, began)
+	for _, node := range request.Nodes {
+		// The failover of a node that answers must lose nothing, unless the operator has allowed that.
+		if request.AllowUnsafe || !slices.Contains(answering, node) || !w.reaches(node) {
+			w.ledger.recordFailure(node, began)
+		}
 		if m := w.machines[node]; !w.reaches(node) {
 			m.abandoned = true
 			w.isolate(m, true, began)

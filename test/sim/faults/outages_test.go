@@ -88,6 +88,7 @@ func (w *world) record(step string) (done func()) {
 		if w.manager != manager {
 			w.managerStarted = time.Now()
 		}
+		w.checkFences()
 		for _, m := range w.machines {
 			if now := w.conditionOf(m); now != m.condition || step == "renumber" {
 				if m.condition == working {

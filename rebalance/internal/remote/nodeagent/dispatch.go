@@ -15,6 +15,7 @@ import (
 
 	"github.com/shearpin/shearpin/actors/task"
 	"github.com/shearpin/shearpin/dcp"
+	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/wire"
 	"github.com/shearpin/shearpin/rebalance/internal/util/stack"
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
@@ -254,6 +255,15 @@ func (s *server) runQuery(ctx context.Context, r *wire.Request, w work) []byte {
 	return s.text(answer)
 }
 
+// needsNoRecord lists the changes that the agent makes even if it can't record the leader on its
+// disk. The addresses are part of opening a session. The others keep clients from a node that is
+// failed over, or undo that, and such a node's disk is often the reason for the failover.
+var needsNoRecord = []string{
+	wire.DirectoryRequest, wire.StartRequest, wire.EndRequest, wire.DemoteRequest, wire.ArmRequest, wire.LiftRequest,
+	enginecmd.NameOf(enginecmd.Shut{}), enginecmd.NameOf(enginecmd.Drain{}), enginecmd.NameOf(enginecmd.Demote{}),
+	enginecmd.NameOf(enginecmd.Revive{}), enginecmd.NameOf(enginecmd.Admit{}),
+}
+
 // order starts to execute a request that changes something, and returns the record that will hold
 // its reply. If the manager has sent the same request before, order returns the existing record
 // instead.
@@ -272,7 +282,7 @@ func (s *server) order(name string, r *wire.Request, w work, arrived time.Time) 
 	if err := s.leadership.admit(r, true, now); err != nil {
 		return nil, err
 	}
-	if refusal := s.unrecorded.Load(); refusal != nil && name != wire.DirectoryRequest { // the addresses are part of opening a session
+	if refusal := s.unrecorded.Load(); refusal != nil && !slices.Contains(needsNoRecord, name) {
 		return nil, refusal
 	}
 	if limit := time.Duration(r.BeginMS) * time.Millisecond; limit > 0 && now.Sub(arrived) > limit {

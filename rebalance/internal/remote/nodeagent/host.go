@@ -2,8 +2,8 @@
 // replications into that node.
 //
 // The agent accepts commands from one manager at a time, and only for as long as that manager
-// renews its session. It changes nothing by itself. Package bucketworker decides which commands
-// run, and in which order.
+// renews its session. Package bucketworker decides which commands run, and in which order. The
+// agent only changes the state of a copy by itself if its node is cut off: see [fence].
 package nodeagent
 
 import (
@@ -93,6 +93,7 @@ type Host struct {
 	pool              *bucketworker.Pool
 	guardrail         *guardrail.Guard
 	users             *users
+	fence             *fence
 	reportedStopping  chan struct{}
 	stops             *handover.Relay
 	// server handles managers' requests. It is nil while it restarts.
@@ -123,6 +124,7 @@ func Open(ctx context.Context, o Options) (*Host, error) {
 		stops: handover.NewRelay(o.EngineFolder),
 	}
 	h.serverLock = make(chan struct{}, 1)
+	h.fence = newFence(h)
 	h.replicationEvents.Hear(func(e dcp.Event) { actors.Publish(h.system, e) })
 	h.dial = h.connections.Dial(func(node string) (func() kv.Endpoint, bool) {
 		_, ok := h.nodes.find(node)
@@ -358,6 +360,7 @@ func (s *serverProcess) open(c *actors.Context) error {
 		ReportedStopping: h.reportedStopping,
 		Stops:            h.stops,
 		IdleSince:        h.pool.IdleSince,
+		Fenced:           h.fence.fenced,
 	})
 	requests := map[string]engine.Handler{
 		wire.DemoteRequest: {Changes: true, Do: h.demote}, wire.TreeRequest: {Do: h.describe}, wire.ProbeRequest: query(h.probe),
@@ -378,7 +381,7 @@ func (s *serverProcess) open(c *actors.Context) error {
 	var err error
 	s.server, err = newServer(serverOptions{
 		Node: h.Node, Release: h.Release, Engine: h.Engine, Workers: h.pool, Directory: h.nodes.follow, Requests: requests, State: h.State,
-		Returned: h.connections.Returned, Errors: h.Errors, Events: h.replicationEvents, Stops: h.stops,
+		Returned: h.connections.Returned, Errors: h.Errors, Events: h.replicationEvents, Stops: h.stops, Fence: h.fence,
 		SupervisorEvents: h.supervisorEvents, Log: h.Log.With("part", "server"),
 		User: func() string { return h.Endpoint(h.Node, h.Engine).Credentials.User },
 	})
@@ -390,6 +393,7 @@ func (s *serverProcess) open(c *actors.Context) error {
 		context.AfterFunc(c.Ctx(), func() { system.ProcessRegistry.Remove(marker) })
 	}
 	h.server.Store(s.server)
+	h.fence.start(c, s.server.leaderSilence)
 	c.SendAfter(reminderInterval, remind{})
 	return nil
 }

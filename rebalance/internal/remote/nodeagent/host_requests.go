@@ -32,6 +32,9 @@ func (h *Host) demote(ctx context.Context, bucket string, args json.RawMessage) 
 	if err := json.Unmarshal(args, &order); err != nil {
 		return nil, err
 	}
+	if err := h.fence.forget(ctx, bucket, order.VBuckets); err != nil {
+		return nil, err
+	}
 	done, err := h.pool.Demote(ctx, bucket, h.Node, order.VBuckets, order.Wait)
 	return wire.Demoted(done), err
 }

@@ -46,6 +46,10 @@ type leadership struct {
 	until   time.Time
 	// lastSessionEnd is when the last session ended.
 	lastSessionEnd time.Time
+	// lastHeartbeat is when a leader last opened or renewed a session, or else when the agent started.
+	lastHeartbeat time.Time
+	// knowsFences means that the leader arms and lifts the agent's [fence].
+	knowsFences bool
 }
 
 // longestLease is the longest lease that a manager can get.
@@ -120,6 +124,7 @@ func (l *leadership) begin(next leader, session string, arrived time.Time, lease
 // heartbeat extends the session so that it expires at arrived plus lease. It never
 // shortens the session.
 func (l *leadership) heartbeat(arrived time.Time, lease time.Duration) {
+	l.lastHeartbeat = arrived
 	if until := arrived.Add(min(max(lease, 0), longestLease)); until.After(l.until) {
 		l.until = until
 	}

@@ -52,10 +52,21 @@ func (s *server) hello(ctx context.Context, r *wire.Request, addr string, arrive
 	if err != nil {
 		return nil, err
 	}
+	s.noteFeatures(h.Features)
 	return wire.Welcome{
 		Node: s.Node, Release: s.Release, Instance: s.leadership.instance, Session: session, Protocol: protocol, Features: wire.Features,
 		Engine: s.Engine, User: s.User(), Buckets: s.buckets(), Event: s.events.number(), ClockMS: s.clockMS(),
 	}, nil
+}
+
+// noteFeatures records what the new session's leader supports. One that knows nothing of fences
+// would never disarm the fence, for example for a maintenance window.
+func (s *server) noteFeatures(features []string) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.leadership.knowsFences = slices.Contains(features, wire.ArmRequest); !s.leadership.knowsFences {
+		s.Fence.arm(wire.Arm{})
+	}
 }
 
 // record stores the leader, or returns why it can't. The caller must hold s.changing.
@@ -155,6 +166,7 @@ func (s *server) heartbeat(r *wire.Request, arrived time.Time) (any, error) {
 		return nil, err
 	}
 	report := wire.Report{ClockMS: s.clockMS(), Carried: s.Workers.Carried(), Buckets: s.buckets(), Heard: map[string]int64{}}
+	report.Fenced = s.Fence.fencedBuckets()
 	for node, at := range s.Workers.Heard() {
 		report.Heard[node] = time.Since(at).Milliseconds()
 	}
@@ -186,8 +198,14 @@ func (s *server) handlers() map[string]engine.Handler {
 			// acknowledged durable writes, and it only returns them once. They must get into the
 			// stored reply, which is what the manager receives if it repeats the request.
 			confirmed, err := s.Workers.Stop(context.WithoutCancel(ctx), bucket, s.Node)
+			s.Fence.awaitLift(ctx, bucket)
 			return wire.Ended{Confirmed: confirmed}, err
 		}),
+		wire.ArmRequest: change(func(_ context.Context, _ string, order wire.Arm) (any, error) {
+			s.Fence.arm(order)
+			return nil, nil
+		}),
+		wire.LiftRequest: change(s.Fence.lift),
 		wire.CountRequest: change(func(_ context.Context, bucket string, c wire.Count) (any, error) {
 			if bucket == "" {
 				s.Workers.CountNothing()
@@ -260,6 +278,12 @@ func (s *server) start(ctx context.Context, bucket string, args wire.Start) (any
 		Connections: args.Connections,
 		Limits:      workercmd.Limits{State: args.State, Query: args.Query, Grace: args.Grace, Replication: args.Replication},
 	})
+	s.mu.Lock()
+	knowsFences := s.leadership.knowsFences
+	s.mu.Unlock()
+	if err == nil && !knowsFences { // a leader only starts the bucket on a node that it hasn't failed over
+		s.Fence.liftAll(ctx, bucket)
+	}
 	return wire.Started{Running: running}, err
 }
 
@@ -278,6 +302,7 @@ func (s *server) leave(ctx context.Context, _ string, _ struct{}) (any, error) {
 	if err := s.file.save(leader{}); err != nil {
 		return nil, err
 	}
+	s.Fence.arm(wire.Arm{})
 	// Before a node stops, it asks the manager to move its actives away. Record that the node has
 	// left the cluster, so that this request succeeds at once. A failure here is not serious: the
 	// request then waits for a manager until it times out.

@@ -51,6 +51,8 @@ type serverOptions struct {
 	// may be nil.
 	Stops *handover.Relay
 
+	Fence *fence
+
 	// Events and SupervisorEvents are forwarded to the manager.
 	Events           *actors.Bus[dcp.Event]
 	SupervisorEvents *actors.Bus[supervisor.Event]
@@ -85,8 +87,8 @@ type server struct {
 	// retries aren't logged again. Only access it while holding s.changing.
 	refused refusal
 	// The error in unrecorded is set if the agent has failed to write the current leader to its
-	// state file. The agent returns it for almost all requests that change something, because after
-	// a restart it would obey the previous leader again.
+	// state file. The agent returns it for most requests that change something, because after a
+	// restart it would obey the previous leader again. [needsNoRecord] lists the exceptions.
 	unrecorded atomic.Pointer[wire.Unrecorded]
 
 	mu         sync.Mutex
@@ -118,7 +120,9 @@ func newServer(o serverOptions) (*server, error) {
 	s := &server{
 		serverOptions: o, started: o.Clock.Now(), file: file, events: newEventLog(), orders: newOrders(),
 		bodies: semaphore.NewWeighted(maxBodies), changing: make(chan struct{}, 1),
-		leadership: leadership{node: o.Node, instance: rand.Text(), leader: file.slot.leader, lastSessionEnd: o.Clock.Now()},
+		leadership: leadership{
+			node: o.Node, instance: rand.Text(), leader: file.slot.leader, lastSessionEnd: o.Clock.Now(), lastHeartbeat: o.Clock.Now(),
+		},
 	}
 	s.requests = s.handlers()
 	s.ctx, s.close = context.WithCancelCause(context.Background())
@@ -206,6 +210,13 @@ func (s *server) HasLeader() bool {
 	defer s.mu.Unlock()
 	s.expire(s.Clock.Now())
 	return s.leadership.session != "" && s.unrecorded.Load() == nil
+}
+
+// leaderSilence returns the time since a leader's last heartbeat.
+func (s *server) leaderSilence() time.Duration {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.Clock.Now().Sub(s.leadership.lastHeartbeat)
 }
 
 // tick ends the session if it has expired, and discards the stored replies that are too old.

@@ -190,7 +190,7 @@ func (a *testAgent) open(pool *bucketworker.Pool) {
 	a.server, err = newServer(serverOptions{
 		Node: "n1", Workers: pool, State: a.path, Errors: errs, Events: a.events,
 		Log: slog.New(slog.DiscardHandler), Clock: actors.RealClock{},
-		User: func() string { return "" },
+		User: func() string { return "" }, Fence: &fence{file: openFenceFile("", nil)},
 		Requests: map[string]engine.Handler{
 			"wait": {Changes: true, Do: func(ctx context.Context, _ string, _ json.RawMessage) (any, error) {
 				<-ctx.Done()

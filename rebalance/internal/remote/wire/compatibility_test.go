@@ -26,6 +26,7 @@ var requests = map[string][]any{
 	StartRequest: {Start{}, Started{}}, EndRequest: {End{}, Ended{}},
 	RecordsRequest: {Records{}, Record{}}, CountRequest: {Count{}}, NodeRequest: {NodeChange{}},
 	ExchangeRequest: {Order{}}, TreeRequest: {End{}, Branch{}},
+	ArmRequest: {Arm{}}, LiftRequest: {Lift{}},
 	ExpectRequest: {Expect{}}, DemoteRequest: {Demote{}, Demoted{}}, LeaveRequest: {},
 	ProbeRequest: {Probe{}, Probed{}}, UsersRequest: {Users{}, UsersSet{}}, LogRequest: {Log{}, LogTail{}},
 	SaveRequest: {workercmd.Save{}, workercmd.Saved{}}, HandoverRequest: {handover.Answer{}}, StallsRequest: {backlog.Stalls{}},

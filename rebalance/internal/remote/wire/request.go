@@ -140,6 +140,8 @@ const (
 	SaveRequest      = "save"      // workercmd.Save, workercmd.Saved
 	HandoverRequest  = "handover"  // handover.Answer
 	StallsRequest    = "stalls"    // backlog.Stalls
+	ArmRequest       = "arm"       // Arm
+	LiftRequest      = "lift"      // Lift
 	LeaveRequest     = "leave"     // none; the agent ends all replications and leaves the cluster
 )
 
@@ -157,7 +159,7 @@ const EphemeralFeature = "ephemeral"
 // Features are the requests and capabilities that were added after the first release with agents.
 var Features = []string{
 	ExchangeRequest, TreeRequest, ProbeRequest, UsersRequest, LogRequest,
-	SaveRequest, AttachmentsFeature, MaxValueFeature, EphemeralFeature, HandoverRequest, StallsRequest,
+	SaveRequest, AttachmentsFeature, MaxValueFeature, EphemeralFeature, HandoverRequest, ArmRequest, StallsRequest,
 }
 
 // Log asks for the end of the engine's log, up to a size in bytes.
@@ -265,6 +267,8 @@ type Report struct {
 	Carried uint64 `json:"carried"`
 	// Buckets lists the buckets whose replications and worker are running.
 	Buckets []string `json:"buckets,omitempty"`
+	// Fenced lists the buckets in which the agent has stopped actives, and waits for a [Lift].
+	Fenced []string `json:"fenced,omitempty"`
 	// ClockMS is as in [Welcome].
 	ClockMS int64 `json:"clock_ms,omitempty"`
 }

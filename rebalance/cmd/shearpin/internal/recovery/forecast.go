@@ -83,7 +83,7 @@ func Forecast(ctx context.Context, config rebalance.Config, old store.Store, sur
 		if i < 0 {
 			return nil, fmt.Errorf("the manager's configuration doesn't list the node %s", name)
 		}
-		loaded, err := addCopies(ctx, settings.Endpoint(&config, config.Nodes[i]), buckets)
+		loaded, err := addCopies(ctx, &config, config.Nodes[i], docs, buckets)
 		if err != nil {
 			return nil, fmt.Errorf("asking the survivor %s for its copies: %w", name, err)
 		}
@@ -115,8 +115,10 @@ func (b Bucket) assume(doc store.BucketDoc, node string) Bucket {
 
 // addCopies asks one surviving engine which vbucket copies it has, and records them in the map of
 // buckets. It returns the names of the buckets that the engine has loaded.
-func addCopies(ctx context.Context, at kv.Endpoint, buckets map[string]Bucket) (loaded []string, err error) {
-	engine, err := kv.Connect(ctx, at, "")
+func addCopies(
+	ctx context.Context, config *rebalance.Config, node rebalance.Node, docs []store.BucketDoc, buckets map[string]Bucket,
+) (loaded []string, err error) {
+	engine, err := kv.Connect(ctx, settings.Endpoint(config, node), "")
 	if err != nil {
 		return nil, err
 	}
@@ -134,18 +136,20 @@ func addCopies(ctx context.Context, at kv.Endpoint, buckets map[string]Bucket) (
 		}
 		// If the engine and the store disagree on the number of vbuckets, the store is out of date:
 		// the engine has a newer bucket of this name. Use the engine's number.
-		if size := len(publish.Parse(text, name).VBuckets.Map); size > 0 && size != buckets[name].vbuckets {
+		published := publish.Parse(text, name)
+		if size := len(published.VBuckets.Map); size > 0 && size != buckets[name].vbuckets {
 			buckets[name] = Bucket{vbuckets: size, best: map[uint16]bestCopy{}}
 		}
 		copies, err := engine.VBucketStates(ctx)
 		if err != nil {
 			return nil, err
 		}
+		own := activesOf(node, name, published, docs)
 		for vb, found := range copies {
 			switch best := buckets[name].best; {
 			case best == nil:
 				return nil, fmt.Errorf("neither the engine nor the store has a map of %q", name)
-			case found.State == mcbp.VBucketActive:
+			case found.State == mcbp.VBucketActive, found.State == mcbp.VBucketDead && own[vb]: // the survivor's agent has fenced it
 				best[vb] = theActive
 			default:
 				best[vb] = max(best[vb], onlyReplica)
@@ -153,4 +157,19 @@ func addCopies(ctx context.Context, at kv.Endpoint, buckets map[string]Bucket) (
 		}
 	}
 	return loaded, nil
+}
+
+// activesOf returns the vbuckets of a bucket that should be active on a node. It goes by the map
+// that the node's engine has, or else by the stored one.
+func activesOf(node rebalance.Node, bucket string, published publish.Published, docs []store.BucketDoc) map[uint16]bool {
+	own := map[uint16]bool{}
+	for vb, chain := range published.VBuckets.Map {
+		own[uint16(vb)] = len(chain) > 0 && chain[0] >= 0 && chain[0] == slices.Index(published.VBuckets.Servers, node.Addr)
+	}
+	if i := slices.IndexFunc(docs, func(doc store.BucketDoc) bool { return doc.Name == bucket }); i >= 0 && len(own) == 0 {
+		for vb, chain := range docs[i].Map {
+			own[uint16(vb)] = chain.Active() == node.Name
+		}
+	}
+	return own
 }

@@ -324,3 +324,37 @@ func TestFormat1RecoveryRecordCanBeOpened(t *testing.T) {
 	require.NoError(t, err)
 	assert.Equal(t, &Lost{[]rebalance.Node{{Name: "n1", Addr: "db1:11207"}}, time.Date(2027, 1, 27, 11, 0, 0, 0, time.UTC)}, lost)
 }
+
+// Lost machines are silent, so the survivor's agent fences it.
+func TestFencedCopiesAreRecoveredAsActives(t *testing.T) {
+	long.Only(t)
+	for _, restarts := range []bool{false, true} {
+		synctest.Test(t, func(t *testing.T) {
+			c := newTestCluster(t, 3, 1)
+			require.NoError(t, c.manager.SetAutoFailover(t.Context(), rebalance.AutoFailoverSettings{Mode: rebalance.AutoFailoverOn}))
+			c.outdate()
+			<-time.After(5 * time.Second)
+			before := c.forecast()
+			c.net.Stall("n0", "n1:11210", true)
+			c.net.Stall("n0", "n2:11210", true)
+			require.NoError(t, c.manager.Close(t.Context()))
+			<-time.After(10 * time.Second)
+			engine, err := kv.Connect(t.Context(), kv.Endpoint{Node: "n0", Addr: "n0:11210", Dial: c.config.Dial}, "orders")
+			require.NoError(t, err)
+			copies, err := engine.VBucketStates(t.Context())
+			require.NoError(t, errors.Join(err, engine.Close()))
+			for vb, found := range copies {
+				require.NotEqual(t, mcbp.VBucketActive, found.State, "vb %d", vb)
+			}
+
+			c.lose()
+			forecast := c.forecast()
+			assert.Equal(t, before, forecast)
+			if restarts {
+				c.stop["n0"]()
+				c.start("n0")
+			}
+			c.recover(forecast)
+		})
+	}
+}

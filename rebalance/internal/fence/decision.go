@@ -1,0 +1,111 @@
+package fence
+
+import (
+	"slices"
+	"time"
+
+	"github.com/shearpin/shearpin/dcp/kv"
+	"github.com/shearpin/shearpin/dcp/mcbp"
+	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/remote/wire"
+	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
+	"github.com/shearpin/shearpin/rebalance/store"
+	"github.com/shearpin/shearpin/rebalance/vbmap"
+)
+
+// policy has the facts that say whether a node that is cut off could be failed over automatically.
+//
+// It leaves out what may change while the node is cut off, such as the other nodes' health and the
+// count of failovers. The node's agent would not hear of such a change.
+type policy struct {
+	settings cluster.AutoFailoverSettings
+	// active lists the active members, and expected the failed-over ones that may be added back
+	// automatically.
+	active, expected []wire.DirectoryNode
+	// halfIsEnough means that etcd elects the leader, so that half of the nodes are a majority.
+	halfIsEnough bool
+	// maintenance is what is left of the maintenance window.
+	maintenance time.Duration
+	buckets     []store.BucketDoc
+}
+
+// pauseStep is the precision with which agents learn when a maintenance window ends. Each step
+// costs a request to every agent.
+const pauseStep = 10 * time.Second
+
+// arm returns the order for all agents.
+func (p policy) arm() wire.Arm {
+	fewestNodes := 3
+	if p.halfIsEnough {
+		fewestNodes = 2
+	}
+	order := wire.Arm{Nodes: p.active, After: p.settings.After.Duration(), Pause: p.maintenance.Truncate(pauseStep)}
+	if len(order.Nodes) < fewestNodes {
+		order.Nodes = slices.Concat(p.active, p.expected)
+	}
+	for _, doc := range p.buckets {
+		if hasReplicas(doc.Map) || hasReplicas(doc.Target) {
+			order.Buckets = append(order.Buckets, doc.Name)
+		}
+	}
+	if p.settings.Mode != cluster.AutoFailoverOn || len(order.Nodes) < fewestNodes || len(order.Buckets) == 0 {
+		return wire.Arm{}
+	}
+	return order
+}
+
+func hasReplicas(chains vbmap.Map) bool {
+	return slices.ContainsFunc(chains, func(c vbmap.Chain) bool { return len(c) > 1 })
+}
+
+// fenced describes a bucket in which a node has been fenced.
+type fenced struct {
+	node string
+	doc  store.BucketDoc
+	// isHeld means that the store may be outdated, so that its map proves nothing.
+	isHeld bool
+	// copies has the answers of the nodes from [fenced.witnesses].
+	copies map[string]map[uint16]kv.VBucketInfo
+}
+
+// witnesses returns the other nodes that could have an active of which the map doesn't know. A
+// failover stores the map before it promotes a copy, so normally there are none.
+func (f fenced) witnesses() []string {
+	if f.isHeld || f.doc.Target != nil {
+		return lists.Exclude(f.doc.Servers, f.node)
+	}
+	return nil
+}
+
+// lift decides which of the node's fenced copies may be active again, and which never will.
+func (f fenced) lift() (order wire.Lift) {
+	for i, chain := range f.doc.Map {
+		vb, target := uint16(i), chain.Active()
+		if f.doc.Target != nil {
+			target = f.doc.Target[vb].Active()
+		}
+		switch {
+		case f.isHeld:
+			if f.haveNoActive(vb, f.witnesses()...) {
+				order.Active = append(order.Active, vb)
+			}
+		case chain.Active() == f.node:
+			if target == f.node || f.haveNoActive(vb, target) { // a takeover may have run at the moment of the fence
+				order.Active = append(order.Active, vb)
+			}
+		case target != f.node:
+			order.Replaced = append(order.Replaced, vb)
+		}
+	}
+	return order
+}
+
+// haveNoActive reports whether all the given nodes have shown that their copies of a vbucket aren't
+// active, and aren't about to be.
+func (f fenced) haveNoActive(vb uint16, nodes ...string) bool {
+	return !slices.ContainsFunc(nodes, func(node string) bool {
+		copies, answered := f.copies[node]
+		state := copies[vb].State
+		return node != vbmap.Undefined && (!answered || state == mcbp.VBucketActive || state == mcbp.VBucketPending)
+	})
+}

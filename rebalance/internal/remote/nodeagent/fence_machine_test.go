@@ -1,0 +1,67 @@
+package nodeagent
+
+import (
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+)
+
+// fencedAfter lets rounds of probes follow the leader's last heartbeat, as [fence.watch] does. It
+// returns when the node is fenced, or 0 if that doesn't happen within a minute.
+func fencedAfter(after time.Duration, next func(timeout time.Duration) round) time.Duration {
+	m := fenceMachine{after: after}
+	for now := m.untilRound(true, 0); now < time.Minute; {
+		r := next(m.probeTimeout())
+		r.leaderSilence = now + r.took
+		if m.handleRound(r) {
+			return r.leaderSilence
+		}
+		now += max(r.took, roundInterval)
+	}
+	return 0
+}
+
+func TestTheFenceComesWithinTenSecondsAndBeforeTheFailover(t *testing.T) {
+	timesOut := func(timeout time.Duration) round { return round{took: timeout, others: 2, silent: 2} }
+	hasNoRoute := func(time.Duration) round { return round{others: 2, silent: 2} }
+	for after := time.Second; after <= time.Minute; after += time.Second {
+		for _, next := range []func(time.Duration) round{timesOut, hasNoRoute} {
+			at := fencedAfter(after, next)
+			assert.GreaterOrEqual(t, at, 5*time.Second, "the leader's session has expired")
+			assert.Less(t, at, 9*time.Second)
+			if after > 5*time.Second {
+				assert.Less(t, at, after)
+			}
+		}
+	}
+}
+
+func TestOnlyAMinorityIsFenced(t *testing.T) {
+	for others, fewestSilent := range map[int]int{0: 1, 1: 1, 2: 2, 3: 2, 4: 3} {
+		for silent := range others + 1 {
+			at := fencedAfter(time.Minute, func(time.Duration) round { return round{others: others, silent: silent} })
+			assert.Equal(t, silent >= fewestSilent, at > 0, "%d of %d are silent", silent, others)
+		}
+	}
+}
+
+func TestAFrozenAgentDoesNotFence(t *testing.T) {
+	assert.Zero(t, fencedAfter(time.Minute, func(time.Duration) round { return round{took: 10 * time.Second, others: 2, silent: 2} }))
+
+	isFrozen := false // for just as long as a probe may take, in every other round
+	assert.Zero(t, fencedAfter(time.Minute, func(timeout time.Duration) round {
+		if isFrozen = !isFrozen; isFrozen {
+			return round{took: timeout, others: 2, silent: 2}
+		}
+		return round{others: 2}
+	}))
+}
+
+func TestRoundsFromBeforeAHeartbeatDontCount(t *testing.T) {
+	m, silent := fenceMachine{}, round{others: 2, silent: 2, leaderSilence: time.Minute}
+	assert.False(t, m.handleRound(silent))
+	assert.Positive(t, m.untilRound(true, 0))
+	assert.False(t, m.handleRound(silent))
+	assert.Positive(t, m.untilRound(false, time.Minute), "the fence isn't armed")
+}
