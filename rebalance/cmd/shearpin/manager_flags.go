@@ -308,7 +308,8 @@ func reportError(err error, status int, asJSON bool, s streams) int {
 		fmt.Fprintf(s.err, "shearpin: %s\n", printable.Text(strings.Join(console.Because(problem.Cause), "\n          ")))
 	case anyRefusal(err, func(p *client.Problem) bool { return p.Obstacle == client.ObstacleStore }):
 		fmt.Fprintf(s.err, "shearpin: %v\nStart the members of etcd that are down, or their machines. "+
-			"Until a manager leads, a node that is cut off from most others serves no clients.\n%s\n", err, advice.MajorityLost("NAME", "NAME"))
+			"Until a manager leads, a node that is cut off from most others serves no clients.\n%s\n",
+			err, advice.MajorityLost("NAME", "NAME"))
 	default:
 		fmt.Fprintf(s.err, "shearpin: %v\n", err)
 	}

@@ -65,8 +65,8 @@ func (c ReadCopies) Do(ctx context.Context, at Engine) (map[uint16]kv.VBucketInf
 		read = at.VBuckets
 	}
 	copies, err := read(ctx)
-	// A fence only suspends an active. So it counts as one, for example when the map is rebuilt from
-	// the copies.
+	// A fence only suspends an active. So it counts as one, for example when the map is rebuilt
+	// from the copies.
 	for vb, fenced := range at.Fenced {
 		if info := copies[vb]; fenced.Matches(info) {
 			info.State, info.Topology = mcbp.VBucketActive, fenced.Topology

@@ -65,7 +65,8 @@ type KV interface {
 	Pin(ctx context.Context) (pinned KV, incarnation string, err error)
 	// Client returns the current connection.
 	Client(ctx context.Context) (*kv.Client, error)
-	// OpenProducer opens another connection to the bucket, for DCP streams. The caller must close it.
+	// OpenProducer opens another connection to the bucket, for DCP streams. The caller must close
+	// it.
 	OpenProducer(ctx context.Context, name string) (net.Conn, error)
 	// Reset closes the connection, so that every call on it fails.
 	Reset()

@@ -11,8 +11,8 @@ import (
 )
 
 // IsSilent reports whether there is no route to an engine, or no answer from it before ctx's
-// deadline. Any other failure, such as a refused connection, isn't silence. IsSilent doesn't log in,
-// which would be slow on a busy engine.
+// deadline. Any other failure, such as a refused connection, isn't silence. IsSilent doesn't log
+// in, which would be slow on a busy engine.
 func IsSilent(ctx context.Context, engine kv.Endpoint) bool {
 	engine.Credentials = kv.Credentials{}
 	client, err := kv.Connect(ctx, engine, "")

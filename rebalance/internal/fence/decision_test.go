@@ -28,9 +28,11 @@ func TestTheFenceIsOnlyArmedIfAFailoverIsPossible(t *testing.T) {
 		"two nodes and one manager":  {func(p *policy) { p.active = all[:2] }, wire.Arm{}},
 		"two nodes and etcd":         {func(p *policy) { p.active, p.halfIsEnough = all[:2], true }, armed(all[:2], 0)},
 		"the third node may return":  {func(p *policy) { p.active, p.expected = all[:2], all[2:] }, armed(all, 0)},
-		"with etcd, it needn't":      {func(p *policy) { p.active, p.expected, p.halfIsEnough = all[:2], all[2:], true }, armed(all[:2], 0)},
-		"no bucket has replicas":     {func(p *policy) { p.buckets = p.buckets[:1] }, wire.Arm{}},
-		"a maintenance window":       {func(p *policy) { p.maintenance = 65 * time.Second }, armed(all, time.Minute)},
+		"with etcd, it needn't": {
+			func(p *policy) { p.active, p.expected, p.halfIsEnough = all[:2], all[2:], true }, armed(all[:2], 0),
+		},
+		"no bucket has replicas": {func(p *policy) { p.buckets = p.buckets[:1] }, wire.Arm{}},
+		"a maintenance window":   {func(p *policy) { p.maintenance = 65 * time.Second }, armed(all, time.Minute)},
 	} {
 		p := policy{
 			settings: cluster.AutoFailoverSettings{Mode: cluster.AutoFailoverOn, After: 15}, active: all,

@@ -38,8 +38,8 @@ const Name = "fences"
 const (
 	// pollInterval is how often the keeper arms and lifts fences.
 	pollInterval = time.Second
-	// witnessTimeout limits the questions to other nodes. liftTimeout limits all work on one bucket,
-	// and leaves room for the agent's own timeout.
+	// witnessTimeout limits the questions to other nodes. liftTimeout limits all work on one
+	// bucket, and leaves room for the agent's own timeout.
 	witnessTimeout = 2 * time.Second
 	liftTimeout    = 10 * time.Second
 )

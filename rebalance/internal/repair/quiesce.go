@@ -22,8 +22,9 @@ import (
 //
 // So the failover first quiesces the node, in two steps. It makes the node refuse writes, and waits
 // for the replicas to catch up and for the durable writes to complete. The node still serves reads,
-// deletes and touches meanwhile. So the failover then drains the actives, which stops those too, and
-// waits for the replicas again. A vbucket whose replicas lack a change even then isn't failed over.
+// deletes and touches meanwhile. So the failover then drains the actives, which stops those too,
+// and waits for the replicas again. A vbucket whose replicas lack a change even then isn't failed
+// over.
 
 // findSlow sets f.slow to the nodes on which the failover shouldn't try to block writes. A slow
 // node might apply the block but reply too late, and the failover would never lift it.
@@ -90,7 +91,8 @@ func (f *failover) drainable(node string, own map[uint16]kv.VBucketInfo, others 
 			continue
 		}
 		isFed := func(replica string) bool { return others[replica].Streams[vb] == node }
-		// A node that isn't ready might be completing a takeover, so the active couldn't be revived.
+		// A node that isn't ready might be completing a takeover, so the active couldn't be
+		// revived.
 		mayMove := f.doc.Target != nil && len(lists.Exclude(f.doc.Target[vb].Members(), lists.Union(f.ready, f.nodes)...)) > 0
 		if slices.ContainsFunc(chain.Replicas(), isFed) && !mayMove {
 			vbs = append(vbs, vb)

@@ -32,7 +32,7 @@ func TestQuiescingCountsUnreplicatedChanges(t *testing.T) {
 		"it has to be on disk first":                 {active(100, 98, 98, 99), 100, 100, 1},
 		"it cannot be on disk":                       {active(100, 98, 98, 0), 100, 100, 0},
 		"nobody is sent anything":                    {active(100, 100, 98, 100), 0, 0, 0},
-		"it is drained, but still streams":           {kv.VBucketInfo{State: mcbp.VBucketDead, HighSeqno: 100, HighPreparedSeqno: 99}, 90, 90, 10},
+		"it is drained, but still streams":           {kv.VBucketInfo{State: mcbp.VBucketDead, HighSeqno: 100}, 90, 90, 10},
 		"it has become a replica":                    {kv.VBucketInfo{State: mcbp.VBucketReplica, HighSeqno: 100}, 90, 90, 0},
 	} {
 		t.Run(name, func(t *testing.T) {

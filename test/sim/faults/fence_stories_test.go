@@ -198,7 +198,8 @@ func TestAHardFailoverOfANodeThatAnswersUndoesNoDelete(t *testing.T) {
 				deleted := 0
 				deleting.Go(func() {
 					for ; deleted < len(keys); elapse(3 * time.Millisecond) {
-						if _, err := app.do(at, &mcbp.Packet{Opcode: mcbp.OpDelete, VBucket: at.vb, Key: []byte(keys[deleted])}); err != nil {
+						request := &mcbp.Packet{Opcode: mcbp.OpDelete, VBucket: at.vb, Key: []byte(keys[deleted])}
+						if _, err := app.do(at, request); err != nil {
 							return
 						}
 						deleted++

@@ -62,8 +62,8 @@ func (w *world) hasResolverFault(m *machine) bool {
 	return slices.ContainsFunc(w.names, func(other string) bool { return !w.around.knows(m.name, other) })
 }
 
-// isInMinority reports whether a machine's side of a partition has no other node, or else fewer than
-// half of the nodes, all of which serve.
+// isInMinority reports whether a machine's side of a partition has no other node, or else fewer
+// than half of the nodes, all of which serve.
 func (w *world) isInMinority(m *machine) bool {
 	beside := slices.DeleteFunc(slices.Clone(w.names), func(name string) bool { return w.wiring.side[name] != w.wiring.side[m.name] })
 	return len(beside) == 1 || (2*len(beside) < w.nodes-w.spares && len(w.serversOf(w.buckets[0].Name)) == w.nodes)

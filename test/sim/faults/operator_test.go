@@ -187,7 +187,8 @@ func (w *world) failOver(ctx context.Context, request rebalance.FailoverRequest)
 		return err
 	}
 	for _, node := range request.Nodes {
-		// The failover of a node that answers must lose nothing, unless the operator has allowed that.
+		// The failover of a node that answers must lose nothing, unless the operator has allowed
+		// that.
 		if request.AllowUnsafe || !slices.Contains(answering, node) || !w.reaches(node) {
 			w.ledger.recordFailure(node, began)
 		}

@@ -38,8 +38,8 @@ func newFence(h *Host) *fence {
 	return &fence{host: h, file: openFenceFile(path, h.Log)}
 }
 
-// start runs the fence for as long as a process lives. The given function returns the time since the
-// leader's last heartbeat.
+// start runs the fence for as long as a process lives. The given function returns the time since
+// the leader's last heartbeat.
 func (f *fence) start(c *actors.Context, leaderSilence func() time.Duration) {
 	c.Go(func(ctx context.Context) any {
 		f.file.keepWriting(ctx)
@@ -212,7 +212,8 @@ func (f *fence) lift(ctx context.Context, bucket string, order wire.Lift) (any, 
 		record := f.file.get().Fenced[bucket]
 		revive := enginecmd.Revive{Copies: map[uint16]workercmd.Stopped{}}
 		for _, vb := range order.Active {
-			// After a restart, a copy may be behind its replicas, so the janitor chooses the active.
+			// After a restart, a copy may be behind its replicas, so the janitor chooses the
+			// active.
 			if stopped, isFenced := record.Copies[vb]; isFenced && record.Load == load {
 				revive.Copies[vb] = stopped
 			}

@@ -46,7 +46,8 @@ type leadership struct {
 	until   time.Time
 	// lastSessionEnd is when the last session ended.
 	lastSessionEnd time.Time
-	// lastHeartbeat is when a leader last opened or renewed a session, or else when the agent started.
+	// lastHeartbeat is when a leader last opened or renewed a session, or else when the agent
+	// started.
 	lastHeartbeat time.Time
 	// knowsFences means that the leader arms and lifts the agent's [fence].
 	knowsFences bool
