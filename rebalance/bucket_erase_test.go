@@ -96,21 +96,20 @@ func TestErasingDocumentsNeedsConsentAndLeavesNothing(t *testing.T) {
 	})
 }
 
-// A node that does not answer deletes its copies when it returns, before its documents can spread.
-// It may have been cut off, or restarted with the copies on its disk.
+// A failed-over node deletes its copies when it returns, before its documents can spread. It may
+// have been cut off, or restarted with the copies on its disk.
 func TestUnreachableNodeErasesItsCopiesOnReturn(t *testing.T) {
 	long.Only(t)
 	eachErasure(t, func(t *testing.T, deletes bool) {
 		for _, restarted := range []bool{false, true} {
 			inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
-				fc.world.setDown("n1", true)
+				require.NoError(t, fc.failOver(failoverOf("n1")).Err)
 				change, err := fc.erase(t.Context(), deletes, DiscardDocuments())
 				require.NoError(t, err)
 				assert.Equal(t, []string{"n1"}, change.Waiting)
 				status, err := fc.cluster.Status(t.Context())
 				require.NoError(t, err)
-				assert.Equal(t, []Erasing{{Bucket: "orders", Deleted: deletes, Nodes: []string{"n1"}, Serving: change.Serving}},
-					status.Erasing)
+				assert.Equal(t, []Erasing{{Bucket: "orders", Deleted: deletes, Nodes: []string{"n1"}}}, status.Erasing)
 				assert.Zero(t, fc.documents("n0", "n2", "n3"))
 				assert.Positive(t, fc.documents("n1"))
 
@@ -122,7 +121,8 @@ func TestUnreachableNodeErasesItsCopiesOnReturn(t *testing.T) {
 				<-time.After(time.Minute)
 				fc.janitor()
 				<-time.After(time.Second)
-				fc.requireErased(deletes)
+				assert.Zero(t, fc.documents(allFakes...))
+				assert.Empty(t, fc.cluster.nodes.Eraser.Left())
 			})
 		}
 	})
@@ -258,31 +258,38 @@ func TestAnErasureThatFailsAtAnyPoint(t *testing.T) {
 		})
 		began := time.Now()
 		_, err := fc.erase(t.Context(), deletes, DiscardDocuments())
-		require.NoError(t, err)
 		assert.Less(t, time.Since(began), 15*time.Minute)
 		fc.world.setGate(nil)
 		fc.janitor()
 		<-time.After(time.Second)
+		if err != nil {
+			require.ErrorContains(t, err, "nothing was deleted")
+			require.Equal(t, fc.before, fc.world.data())
+			return
+		}
 		fc.requireErased(deletes)
 	})
 }
 
-// An old copy of the store must not delete what has been written since.
-func TestRestoringOldStoreDoesNotEraseNewDocuments(t *testing.T) {
+// The flush must not count as done while a node may serve the old documents.
+func TestAFlushFailsIfAServerIsLostDuringIt(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
-		fc.world.setDown("n1", true)
+		fc.world.setGate(func(_ context.Context, op fakeOp) error {
+			if op.Node == "n1" && len(fc.cluster.nodes.Eraser.Left()) > 0 {
+				return errInjected
+			}
+			return nil
+		})
 		_, err := fc.erase(t.Context(), false, DiscardDocuments())
+		require.ErrorIs(t, err, ErrMayBeServing)
+		status, err := fc.cluster.Status(t.Context())
 		require.NoError(t, err)
-		fc.close()
-		restored := store.NewMemory()
-		require.NoError(t, restore(t.Context(), fc.store, restored))
-		buckets, err := store.NewBuckets(t.Context(), restored)
+		assert.Equal(t, []Erasing{{Bucket: "orders", Nodes: []string{"n1"}, Serving: []string{"n1"}}}, status.Erasing)
+
+		fc.world.setGate(nil)
+		_, err = fc.erase(t.Context(), false, DiscardDocuments())
 		require.NoError(t, err)
-		left, err := buckets.Erasures(t.Context())
-		require.NoError(t, err)
-		assert.Empty(t, left)
-		fc.world.setDown("n1", false)
-		fc.open(3)
+		fc.requireErased(false)
 	})
 }
 

@@ -28,6 +28,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/inspect"
 	"github.com/shearpin/shearpin/rebalance/internal/janitor"
 	"github.com/shearpin/shearpin/rebalance/internal/mgmt"
+	"github.com/shearpin/shearpin/rebalance/internal/mirror"
 	"github.com/shearpin/shearpin/rebalance/internal/nodes"
 	"github.com/shearpin/shearpin/rebalance/internal/orchestrator"
 	"github.com/shearpin/shearpin/rebalance/internal/planner"
@@ -101,6 +102,7 @@ type Cluster struct {
 	leadership  *nodes.Leadership
 	commands    *nodes.Commands
 	nodes       *nodes.Nodes
+	mirror      *mirror.Service
 	buckets     *catalog.Buckets
 	publisher   *publish.Publisher
 	compactor   *compaction.Compactor
@@ -317,6 +319,7 @@ func (c *Cluster) start(ctx context.Context) (*Cluster, error) {
 	c.leadership.SetRoot(root)
 	c.whileRunning(ctx, c.store.KeepSettling)
 	c.whileRunning(ctx, c.watchOwnWork)
+	c.whileRunning(ctx, c.mirror.Run)
 	if leased, ok := c.store.(store.Leased); ok {
 		c.whileRunning(ctx, func(ctx context.Context) {
 			select {

@@ -117,11 +117,12 @@ type erasing struct{ confirmed bool }
 // clients stay connected; during the flush, their requests may get a temporary failure. Without
 // [DiscardDocuments] nothing is done, and the error is a *[DocumentsLostError].
 //
-// Once begun, a flush is completed even if ctx ends or the manager dies. Nodes that do not answer
-// are listed in the result; their documents are deleted when they return. A node that is still
-// running, but is cut off from the manager, keeps serving clients until the manager reaches it: see
-// [BucketChange].Serving. Like [Cluster.RemoveNode], FlushBucket fails while another operation is
-// running.
+// It fails with [ErrMayBeServing], and deletes nothing, while a node in the bucket's map doesn't
+// answer, unless that node's engine is known to have exited. Such nodes, and failed-over ones, are
+// listed in the result, and delete their documents when they return.
+//
+// Once begun, a flush is completed even if ctx ends or the manager dies. Like [Cluster.RemoveNode],
+// FlushBucket fails while another operation is running.
 func (c *Cluster) FlushBucket(ctx context.Context, bucket string, options ...EraseOption) (BucketChange, error) {
 	return c.erase(ctx, bucket, false, options)
 }
@@ -187,6 +188,13 @@ func (c *Cluster) Adopt(ctx context.Context, bucket string, options ...AdoptOpti
 	}
 	adopt := func(ctx context.Context) error { return c.control.Adopt(ctx, bucket, deep.Copy(a.without), a.disaster) }
 	return c.do(ctx, func(ctx context.Context) error { return orchestrator.RetryWhileMembersChange(ctx, adopt) })
+}
+
+// IgnoreBucket declares that a bucket in [Status].UnknownBuckets is somebody else's. It is then no
+// longer reported, and no longer keeps nodes from being removed. The manager never changes it.
+// Adopting or creating a bucket of that name undoes the declaration.
+func (c *Cluster) IgnoreBucket(ctx context.Context, bucket string) error {
+	return c.do(ctx, func(ctx context.Context) error { return c.nodes.Unknown.Ignore(ctx, bucket) })
 }
 
 // Backup writes a consistent copy of the store while the cluster is in use. [store.Restore] turns

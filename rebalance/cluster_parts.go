@@ -124,6 +124,7 @@ func newCluster(config Config, documents *store.Buckets, connect network) *Clust
 		Silent: func(node health.Node) error { return nodes.DownError(nodes.NodeStatus(node), nil) }, Changed: c.handleNodeChanged,
 	})
 	c.route(documents, connect(c))
+	c.mirror = c.newMirror(documents)
 	c.users = c.newUsers()
 	c.nodes = c.newNodes(documents)
 	c.maintenance = catalog.KeepMaintenance(c.store)
@@ -218,7 +219,7 @@ func (c *Cluster) nodesWithoutAgents() []string {
 func (c *Cluster) newNodes(documents *store.Buckets) *nodes.Nodes {
 	return nodes.New(nodes.Options{
 		System: c.system, Members: c.members, Buckets: documents, Store: c.store,
-		Name: c.config.Name, Router: c.router, Leadership: c.leadership,
+		Name: c.config.Name, Router: c.router, Leadership: c.leadership, Mirror: c.mirror,
 		Health: c.health, DialLiveness: c.commands.DialLiveness, HangUp: c.commands.Directly.Forget,
 		ListLocks: new(enginecmd.KeyedLock), Limits: c.limits, Log: c.log,
 		BeforeClients: c.users.BeforeClients, Standbys: c.standbys,
@@ -226,6 +227,9 @@ func (c *Cluster) newNodes(documents *store.Buckets) *nodes.Nodes {
 		Refused:  func(bucket, node string, asked time.Time) { c.janitor.Repairer.Refused(bucket, node, asked) },
 		Emptied: func(ctx context.Context, doc store.BucketDoc, node string) error {
 			return c.janitor.Repairer.Emptied(ctx, doc, node)
+		},
+		Save: func(ctx context.Context, node string, what workercmd.Save) error {
+			return c.janitor.Saver.Save(ctx, node, what)
 		},
 		Losing: func(ctx context.Context, doc store.BucketDoc, loss PossibleLoss) error {
 			return c.janitor.Repairer.Lose(ctx, doc, loss)
@@ -280,7 +284,7 @@ func (c *Cluster) newRemote(documents *store.Buckets, local *bucketworker.Pool) 
 func (c *Cluster) newUsers() *users.Service {
 	return &users.Service{
 		Stored: catalog.Keep[users.List](c.store, users.Name), Members: c.members, Agents: c.router.Remote, Manager: c.leadership.Manager,
-		Health: c.health, Log: c.log.With("part", users.Name),
+		Health: c.health, Mirror: c.mirror, Log: c.log.With("part", users.Name),
 		Delivered: func() {
 			if c.management != nil {
 				c.management.ForgetLogins()
@@ -312,7 +316,7 @@ func (c *Cluster) newJanitor(snapshot *orchestrator.Snapshot) *janitor.Janitor {
 		System: c.system, Limits: c.limits, Log: c.log, Members: c.members,
 		Buckets: c.buckets, Store: c.store, DivergedFolder: c.config.DivergedFolder,
 		Staleness: n.Staleness, Workers: n.Workers, Creator: n.Creator,
-		Demoter: n.Demoter, Engines: n.Engines, Eraser: n.Eraser, Router: c.router,
+		Demoter: n.Demoter, Engines: n.Engines, Eraser: n.Eraser, Router: c.router, Mirror: c.mirror, Unknown: n.Unknown,
 		Retirer: n.Retirer, Guard: n.Guard, Health: c.health, Needed: n.Needed(c.nodesChanged),
 		Publisher: c.publisher, Events: c.events, Ended: snapshot.JanitorEnded, Maintenance: c.maintenance,
 		Guardrail: c.guardrail,
@@ -326,7 +330,7 @@ func (c *Cluster) newControl(snapshot *orchestrator.Snapshot) *orchestrator.Cont
 		System: c.system, Limits: c.limits, Log: c.log, Settings: &c.settings, Throttle: &c.throttle, Store: c.store,
 		Members: c.members, Buckets: c.buckets,
 		Staleness: n.Staleness, Workers: n.Workers, Creator: n.Creator,
-		Demoter: n.Demoter, Durable: &n.Durable, Engines: n.Engines, Eraser: n.Eraser,
+		Demoter: n.Demoter, Durable: &n.Durable, Engines: n.Engines, Eraser: n.Eraser, Mirror: c.mirror, Unknown: n.Unknown,
 		Router: c.router, Retirer: n.Retirer, Guard: n.Guard, Leadership: c.leadership, NodeStatuses: n.NodeStatuses, Warmups: n.Warmups,
 		Events: c.events, ReplicationEvents: c.replicationEvents, NodesChanged: c.nodesChanged, NodesReturned: c.nodesReturned,
 		Rebalances: &rebalancer.Parts{
@@ -371,7 +375,7 @@ func (c *Cluster) newInspector(snapshot *orchestrator.Snapshot) *inspect.Inspect
 		Members: c.members, Buckets: c.buckets, Maintenance: c.maintenance, BucketConfig: n.Creator.Stored,
 		Workers: n.Workers, Guard: n.Guard, Health: c.health, Engines: n.Guard.SendFor(nodes.Look),
 		Identity:     func() ClusterIdentity { return n.Engines.Identity.Load().ClusterIdentity },
-		NodeStatuses: n.NodeStatuses, Erasures: n.Eraser.Left, DroppedErasures: n.Eraser.Dropped,
+		NodeStatuses: n.NodeStatuses, Erasures: n.Eraser.Left, UnknownBuckets: n.Unknown.List,
 		UsersBehind: c.users.Behind, AgentAnswers: c.router.Remote.Answers,
 		Differences: n.Reported.Differences, ClientCheck: c.clientCheck.Report, Findings: c.buckets.Findings,
 		Orchestrator: c.control, AutoFailover: c.autoFailover, Snapshot: snapshot.View, Contested: c.janitor.Standalone.Contested,

@@ -131,10 +131,6 @@ type BucketStateError = cluster.BucketStateError
 // bucket's map. See [cluster.BucketTakenError].
 type BucketTakenError = cluster.BucketTakenError
 
-// CancelledErasure describes a flush or deletion of a bucket that some nodes had not confirmed,
-// and that the manager has given up. See [cluster.CancelledErasure].
-type CancelledErasure = cluster.CancelledErasure
-
 // ChainChanged is published when a vbucket's chain changes in the current map. See
 // [cluster.ChainChanged].
 type ChainChanged = cluster.ChainChanged
@@ -601,6 +597,9 @@ type TargetSet = cluster.TargetSet
 // See [cluster.TwoNamesError].
 type TwoNamesError = cluster.TwoNamesError
 
+// UnknownBucket is a bucket that the nodes have and the store lacks. See [cluster.UnknownBucket].
+type UnknownBucket = cluster.UnknownBucket
+
 // UnknownVBucket means that the manager can't tell which copy of a vbucket will end up active.
 // See [cluster.UnknownVBucket].
 type UnknownVBucket = cluster.UnknownVBucket
@@ -804,6 +803,7 @@ var (
 	ErrInterrupted          = cluster.ErrInterrupted
 	ErrInvalidSetting       = cluster.ErrInvalidSetting
 	ErrMapChanged           = cluster.ErrMapChanged
+	ErrMayBeServing         = cluster.ErrMayBeServing
 	ErrMembersChanging      = cluster.ErrMembersChanging
 	ErrMoveAborted          = cluster.ErrMoveAborted
 	ErrNoNodesLeft          = cluster.ErrNoNodesLeft

@@ -344,6 +344,12 @@ func (c *Client) AcknowledgeLosses(ctx context.Context, bucket string) ([]cluste
 	return call[[]cluster.PossibleLoss](ctx, c, http.MethodDelete, path("/buckets", bucket, "losses"), nil)
 }
 
+// IgnoreBucket declares that a bucket which the nodes have and the store lacks is somebody else's.
+func (c *Client) IgnoreBucket(ctx context.Context, bucket string) error {
+	_, err := call[struct{}](ctx, c, http.MethodPost, path("/buckets", bucket, "ignore"), nil)
+	return err
+}
+
 // FlushBucket deletes all documents of a bucket.
 func (c *Client) FlushBucket(ctx context.Context, bucket string, request Erase) (cluster.BucketChange, error) {
 	return call[cluster.BucketChange](ctx, c, http.MethodPost, path("/buckets", bucket, "flush"), request)

@@ -61,6 +61,10 @@ var (
 	ErrSteppingDown = errors.New("stepping down")
 	// ErrUnknownNode means that the cluster has no such node.
 	ErrUnknownNode = errors.New("unknown node")
+	// ErrMayBeServing means that a bucket wasn't flushed or deleted on all nodes, because one that
+	// may be serving it to clients doesn't answer. The error's text says whether the others have
+	// deleted their documents.
+	ErrMayBeServing = errors.New("can't be reached, and may be serving")
 	// ErrMapChanged means that an operation could not change a vbucket's chain, because something
 	// else has changed that chain in the meantime.
 	ErrMapChanged = errors.New("the map has changed in the meantime")

@@ -167,12 +167,8 @@ type BucketChange struct {
 	// Waiting lists the nodes that have not answered, sorted. The change is applied to each of them
 	// when it returns.
 	Waiting []string `json:"waiting,omitempty"`
-	// Serving lists the nodes that missed a flush, and may still be serving the old documents to
-	// clients. It is a subset of Waiting. Such a node may be running, and merely cut off from the
-	// manager.
-	//
-	// The node is flushed when the manager reaches it again. That also erases any writes that it
-	// has acknowledged in the meantime, which are then reported in [BucketStatus].Losses.
+	// Serving lists those of Waiting that may still be serving a flushed bucket's old documents.
+	// Only a manager with release 1.3 or older sets it. Later ones fail with [ErrMayBeServing].
 	Serving []string `json:"serving,omitempty"`
 	// Limits has warnings about the consequences of the change, such as:
 	//   - restrictions that follow from a new number of replicas, as in [BucketStatus].Limits;

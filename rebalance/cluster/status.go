@@ -82,9 +82,8 @@ type Status struct {
 	UsersBehind map[string]string `json:"users_behind,omitempty"`
 	// Erasing lists the flushes and deletions of buckets that some nodes have not carried out yet.
 	Erasing []Erasing `json:"erasing,omitempty"`
-	// CancelledErasures lists the flushes and deletions of buckets that were cancelled in the last
-	// seven days. An entry also disappears when its bucket is flushed or deleted again. Since 1.3.
-	CancelledErasures []CancelledErasure `json:"cancelled_erasures,omitempty"`
+	// UnknownBuckets lists the buckets that the nodes have and the store lacks.
+	UnknownBuckets []UnknownBucket `json:"unknown_buckets,omitempty"`
 	// Advice says what an operator should do next, one action per entry. Some entries may be
 	// alternatives, of which only one is needed.
 	//
@@ -109,25 +108,18 @@ type Erasing struct {
 	Bucket  string   `json:"bucket"`
 	Deleted bool     `json:"deleted,omitempty"`
 	Nodes   []string `json:"nodes"`
-	// Serving lists the nodes that missed a flush, and may still be serving the old documents
-	// because they are only cut off from the manager. It is a subset of Nodes, and is empty if the
-	// bucket was deleted. See [BucketChange].Serving.
+	// Serving lists those of Nodes that were lost during a flush, and may still be serving the old
+	// documents. Their active copies are saved to files before they are erased: see [Status].Saved.
 	Serving []string `json:"serving,omitempty"`
 }
 
-// CancelledErasure describes a flush or deletion of a bucket that some nodes had not confirmed, and
-// that the manager has given up. The manager does that if its store may be outdated, as after a
-// restore or an adoption. The nodes may then have completed the flush or deletion long ago, so
-// repeating it could delete newer documents. If a node has really missed it, that node keeps the
-// old documents.
-type CancelledErasure struct {
-	Bucket string `json:"bucket"`
-	// Deleted is true for a deletion of the bucket, and false for a flush.
-	Deleted bool `json:"deleted,omitempty"`
-	// Nodes are the nodes that had not confirmed the flush or deletion.
+// UnknownBucket is a bucket that the nodes have and the store lacks, such as one that was created
+// after the backup from which the store was restored. The manager neither repairs nor rebalances
+// it. Until it is adopted or ignored, the cluster isn't [Healthy], and Nodes can't be removed.
+type UnknownBucket struct {
+	Name string `json:"name"`
+	// Nodes are the members that have, or may have, copies of the bucket.
 	Nodes []string `json:"nodes"`
-	// At is when it was cancelled.
-	At time.Time `json:"at"`
 }
 
 // BucketStatus describes a bucket.

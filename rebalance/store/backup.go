@@ -115,23 +115,15 @@ func Restore(ctx context.Context, r io.Reader, s Store) error {
 	if err != nil {
 		return err
 	}
-	if format.value < agentsFormat { // the restored store has no erasures, but may have agents
-		format.value = renewedFormat
-	}
+	format.value = max(format.value, renewedFormat)
 	next := nextGeneration(old)
 	versions, err := json.Marshal(copied)
-	if err != nil {
-		return err
-	}
-	dropped, err := droppedErasures(ctx, from)
 	if err != nil {
 		return err
 	}
 	changed := map[string][]byte{
 		copiedKey: versions, generationKey: strconv.AppendUint(nil, next, 10),
 		epochKey: strconv.AppendUint(nil, max(epoch.value, firstEpoch(next)), 10), schemaKey: nil,
-		erasuresKey:        nil, // drop pending erasures: nodes may have completed them since, and hold new documents
-		droppedErasuresKey: dropped,
 	}
 	for _, entry := range entries {
 		if _, replaced := changed[entry.Key]; !replaced {
@@ -140,10 +132,7 @@ func Restore(ctx context.Context, r io.Reader, s Store) error {
 			}
 		}
 	}
-	for _, key := range []string{copiedKey, generationKey, epochKey, droppedErasuresKey} {
-		if changed[key] == nil {
-			continue
-		}
+	for _, key := range []string{copiedKey, generationKey, epochKey} {
 		if _, err := s.CompareAndSet(ctx, key, changed[key], 0); err != nil {
 			return err
 		}

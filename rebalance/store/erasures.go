@@ -2,9 +2,7 @@ package store
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
-	"reflect"
 	"slices"
 	"time"
 )
@@ -13,28 +11,13 @@ import (
 // manager first records which nodes have to delete their copies. Without that record, the documents
 // could come back if the manager dies half-way, or when such a node returns.
 
-const (
-	erasuresKey = "erasures"
-	// droppedErasuresKey lists the flushes and bucket deletions that were cancelled because the
-	// store may be outdated: see [Erasure]. They are never carried out, and are only kept to inform
-	// the operator. Releases before 1.3 ignore the key.
-	droppedErasuresKey = "dropped-erasures"
-)
+const erasuresKey = "erasures"
 
 // Erasure is a flush or deletion of a bucket that some nodes still have to carry out.
 //
-// An erasure from an older copy of the store is dangerous. The nodes may have carried it out long
-// ago, and repeating it would delete newer documents. So [Restore] drops all erasures in a backup.
-// The manager drops a bucket's erasures if it replaces the bucket's record with the state that the
-// nodes report. At startup, it also drops those of the buckets in [Buckets.Copied], unless the
-// nodes' maps prove the store to be current.
-//
-// A node that has really missed a dropped erasure keeps its documents. So the manager logs every
-// dropped erasure, and shows it in the cluster's status.
-//
-// One risk remains if an older store is installed without Restore, for example by copying its file.
-// Only the nodes' newer maps reveal that such a store is outdated, and engines lose their maps when
-// they restart. If all of them have restarted, the erasure is repeated.
+// An erasure from an older copy of the store may list nodes that have carried it out long ago, and
+// repeating it would delete newer documents. So the manager checks a node's copies against Branches
+// before it erases them.
 type Erasure struct {
 	Bucket string `json:"bucket"`
 	// UUID is the bucket's UUID.
@@ -45,14 +28,24 @@ type Erasure struct {
 	Config string `json:"config"`
 	// Nodes are the nodes that have not carried out the erasure yet.
 	Nodes []string `json:"nodes"`
-	// Serving lists those of Nodes that missed a bucket flush, and may have gone on serving
-	// clients. Flushed is when that flush ended. Releases before 0.7 lose both fields when they
-	// rewrite the record.
+	// Serving lists those of Nodes that may have gone on serving clients after a flush began, so
+	// that their copies must be saved before they are erased. Flushed is when it began.
 	Serving []string  `json:"serving,omitempty"`
 	Flushed time.Time `json:"flushed,omitzero"`
-	// Dropped is the time at which a manager logged that the erasure had been cancelled, for
-	// example by [Restore]. It is zero until then.
-	Dropped time.Time `json:"dropped,omitzero"`
+	// Branches has UUIDs from the failover logs that the copies had before the erasure, by vbucket.
+	Branches map[uint16][]uint64 `json:"branches,omitempty"`
+	// Outside lists the nodes that weren't in the bucket's map at the time, such as failed-over
+	// ones. Unrelated lists those that had yet to carry out an earlier flush. The copies of both
+	// may predate the erasure without having any of Branches.
+	Outside   []string `json:"outside,omitempty"`
+	Unrelated []string `json:"unrelated,omitempty"`
+	// Exited lists the nodes in the map whose engines seemed to have exited. One that turns out to
+	// be admitting clients is added to Serving.
+	Exited []string `json:"exited,omitempty"`
+	// Generation is the store's generation when the erasure was stored. If the store has another
+	// one now, it may have been restored, and Nodes may be outdated. The field is 0 if the record
+	// was written by a release that lacks it.
+	Generation uint64 `json:"generation,omitempty"`
 }
 
 type erasuresDocument struct {
@@ -97,40 +90,4 @@ func (b *Buckets) ChangeErasures(ctx context.Context, edit func([]Erasure) []Era
 			return doc.Erasures, err
 		}
 	}
-}
-
-// ChangeDroppedErasures replaces the list of dropped erasures (see [Erasure]) with the result of
-// edit, and returns the new list. It only writes to the store if the list has changed. If the
-// stored list is changed concurrently, edit is called again.
-func (b *Buckets) ChangeDroppedErasures(ctx context.Context, edit func([]Erasure) []Erasure) ([]Erasure, error) {
-	for {
-		var before []Erasure
-		revision, err := readJSON(ctx, b.store, droppedErasuresKey, &before)
-		if err != nil {
-			return nil, err
-		}
-		after := edit(slices.Clone(before))
-		if reflect.DeepEqual(before, after) {
-			return after, nil
-		}
-		if err := writeJSON(ctx, b.store, droppedErasuresKey, after, revision); !errors.Is(err, ErrConflict) {
-			return after, err
-		}
-	}
-}
-
-// droppedErasures returns the value of droppedErasuresKey for a store that is restored from the
-// backup, or nil if there is nothing to list. A restore cancels every pending [Erasure], since
-// repeating one could delete newer documents. The result lists those, after any that were cancelled
-// earlier.
-func droppedErasures(ctx context.Context, backup Store) ([]byte, error) {
-	var dropped []Erasure
-	if _, err := readJSON(ctx, backup, droppedErasuresKey, &dropped); err != nil {
-		return nil, err
-	}
-	var pending erasuresDocument
-	if _, err := readJSON(ctx, backup, erasuresKey, &pending); err != nil || len(dropped)+len(pending.Erasures) == 0 {
-		return nil, err
-	}
-	return json.Marshal(append(dropped, pending.Erasures...))
 }

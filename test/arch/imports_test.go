@@ -35,7 +35,7 @@ var layers = [][]string{
 	},
 
 	// Work on one node, or on one bucket.
-	{"~enginecmd", "~capacity", "~guardrail", "~progress", "~repair"},
+	{"~enginecmd", "~capacity", "~guardrail", "~mirror", "~progress", "~repair"},
 	{"~bucketworker", "~compaction", "~publish", "~remote/engine"},
 	{"~catalog", "~erase", "~remote", "~remote/released"},
 	{"~nodes", "~remote/nodeagent", "~users"},

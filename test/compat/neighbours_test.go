@@ -101,3 +101,12 @@ func (s *session) causes(t *testing.T, manager string) {
 		assert.NotEmpty(t, cause)
 	}
 }
+
+// The other release may give no versions to its changes. They must still beat the copies that the
+// agents have kept from before the rollback.
+func TestChangesDuringARollbackSurviveTheNextUpgrade(t *testing.T) {
+	t.Parallel()
+	needs.That(t, otherRelease() != "", "a checkout with the commit of the last release")
+	s := &session{t: t, dir: t.TempDir(), processes: map[string]*process{}, known: map[string]string{}}
+	datadriven.RunTest(t, "testdata/agents/rollback.txt", s.step)
+}

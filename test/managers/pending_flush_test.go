@@ -12,26 +12,35 @@ import (
 
 	"github.com/shearpin/shearpin/actors/actortest"
 	"github.com/shearpin/shearpin/rebalance"
+	"github.com/shearpin/shearpin/rebalance/rebalancetest"
 	"github.com/shearpin/shearpin/test/support/clustertest"
 )
 
-// In the tests of this file, n2 has missed a flush when the store comes into doubt.
+// In the tests of this file, n2 misses a flush.
 
 var currentStore = map[string]route{"the current store": {}}
 
-// missFlush writes documents, and flushes them while the manager can't reach n2.
+// withAndWithoutAgents is [onRoutes] for both kinds of cluster.
+func withAndWithoutAgents(t *testing.T, test func(t *testing.T, r *rewound), routes ...map[string]route) {
+	t.Run("with agents", func(t *testing.T) { onRoutes(t, true, test, routes...) })
+	t.Run("without agents", func(t *testing.T) { onRoutes(t, false, test, routes...) })
+}
+
+// missFlush writes documents, and flushes them while the engine of n2 is stopped.
 func (r *rewound) missFlush() {
 	r.Write(100, "old")
-	r.cutOff("n2", true)
+	require.NoError(r.T, r.Nodes["n2"].Stop())
+	r.ForgetClient("n2")
+	actortest.Elapse(3 * time.Second)
 	change, err := r.Cluster.FlushBucket(r.Ctx, "orders", rebalance.DiscardDocuments())
 	require.NoError(r.T, err)
 	require.Equal(r.T, []string{"n2"}, change.Waiting)
-	actortest.Elapse(20 * time.Second)
+	actortest.Elapse(5 * time.Second)
 }
 
-// reconnect lets the manager reach n2 again, and waits until the cluster has recovered.
+// reconnect starts the engine of n2 again, and waits until the cluster has recovered.
 func (r *rewound) reconnect() {
-	r.cutOff("n2", false)
+	r.StartAgain("n2")
 	actortest.Elapse(20 * time.Second)
 	r.Janitor()
 	require.NoError(r.T, r.Cluster.Await(r.Ctx, rebalance.Healthy))
@@ -56,16 +65,57 @@ func (r *rewound) documents() uint64 {
 	return refusal.Documents
 }
 
-func TestAMissedFlushIsCompletedIfTheStoreIsCurrent(t *testing.T) {
+func TestABucketIsNotErasedWhileANodeMayBeServingIt(t *testing.T) {
+	onRoutes(t, false, func(t *testing.T, r *rewound) {
+		written := r.Write(100, "old")
+		clustertest.Network(t).Stall(rebalancetest.Manager, r.Node("n2").Addr, true)
+		_, err := r.Cluster.FlushBucket(r.Ctx, "orders", rebalance.DiscardDocuments())
+		require.ErrorIs(t, err, rebalance.ErrMayBeServing)
+		require.ErrorContains(t, err, "shearpin failover n2")
+		_, err = r.Cluster.DeleteBucket(r.Ctx, "orders", rebalance.DiscardDocuments())
+		require.ErrorIs(t, err, rebalance.ErrMayBeServing)
+		r.AwaitServed(written)
+
+		_, err = r.Cluster.Failover(r.Ctx, rebalance.FailoverRequest{Nodes: []string{"n2"}, AllowUnsafe: true})
+		require.NoError(t, err)
+		change, err := r.Cluster.FlushBucket(r.Ctx, "orders", rebalance.DiscardDocuments())
+		require.NoError(t, err)
+		assert.Equal(t, []string{"n2"}, change.Waiting)
+	}, currentStore)
+}
+
+// A firewall that refuses the manager's connections makes the engine look as if it had exited.
+func TestLaterWritesAreSavedIfAnEngineHadNotExitedAfterAll(t *testing.T) {
+	onRoutes(t, false, func(t *testing.T, r *rewound) {
+		r.config.DivergedFolder = t.TempDir()
+		r.restartManager()
+		r.Write(100, "old")
+		r.cutOff("n2", true)
+		_, err := r.Cluster.FlushBucket(r.Ctx, "orders", rebalance.DiscardDocuments())
+		require.NoError(t, err)
+		r.Write(100, "new")
+
+		r.cutOff("n2", false)
+		actortest.Elapse(20 * time.Second)
+		status, err := r.Cluster.Status(r.Ctx)
+		require.NoError(t, err)
+		assert.Len(t, status.Saved, 1)
+		assert.NotEmpty(t, status.Buckets[0].Losses)
+	}, currentStore)
+}
+
+func TestNoAdoptionCancelsAMissedFlush(t *testing.T) {
 	for name, doubt := range map[string]func(*rewound){
 		"another bucket is adopted": func(r *rewound) { r.adoptWithoutN2("other") },
+		"the bucket is adopted":     func(r *rewound) { r.adoptWithoutN2("orders") },
 		"the manager supersedes":    (*rewound).supersede,
 	} {
 		t.Run(name, func(t *testing.T) {
-			onRoutes(t, false, func(t *testing.T, r *rewound) {
+			withAndWithoutAgents(t, func(t *testing.T, r *rewound) {
 				require.NoError(t, r.Cluster.CreateBucket(r.Ctx, rebalance.BucketConfig{Name: "other", VBuckets: 4, Replicas: 1}))
 				r.missFlush()
 				doubt(r)
+				r.Restart("n1")
 				r.restartManager()
 				r.reconnect()
 				assert.Zero(t, r.documents())
@@ -74,48 +124,21 @@ func TestAMissedFlushIsCompletedIfTheStoreIsCurrent(t *testing.T) {
 	}
 }
 
-// The other nodes' maps can't prove that the store is current: those nodes may have missed the
-// completion of the flush, and unrelated writes can raise an older store's revision above theirs.
-func TestTheAdoptionOfTheFlushedBucketErasesNothing(t *testing.T) {
-	onRoutes(t, false, func(t *testing.T, r *rewound) {
+func TestAnOlderStoreCompletesAFlushThatIsStillDue(t *testing.T) {
+	withAndWithoutAgents(t, func(t *testing.T, r *rewound) {
 		r.missFlush()
-		log := r.recordLog()
-		r.restartManager()
-		r.adoptWithoutN2("orders")
-		r.cutOff("n2", false)
-		actortest.Elapse(time.Minute)
-		assert.Equal(t, 1, log.count("erasure_not_resumed"))
-		assert.Zero(t, log.count("documents_erased"))
-	}, currentStore)
-}
+		r.copyNow()
+		require.NoError(t, r.Cluster.Close(r.Ctx))
+		r.StartAgain("n2")
 
-func TestACancelledFlushIsListedUntilItIsRepeated(t *testing.T) {
-	onRoutes(t, false, func(t *testing.T, r *rewound) {
-		r.missFlush()
-		r.adoptWithoutN2("orders")
-		r.restartManager()
-		r.reconnect()
-		assert.Equal(t, []string{"orders on n2"}, r.cancelledErasures())
-
-		_, err := r.Cluster.FlushBucket(r.Ctx, "orders", rebalance.DiscardDocuments())
-		require.NoError(t, err)
-		assert.Empty(t, r.cancelledErasures())
-		r.restartManager()
-		assert.Empty(t, r.cancelledErasures())
-	}, currentStore)
-}
-
-func (r *rewound) cancelledErasures() (all []string) {
-	status, err := r.Cluster.Status(r.Ctx)
-	require.NoError(r.T, err)
-	for _, e := range status.CancelledErasures {
-		all = append(all, e.Bucket+" on "+strings.Join(e.Nodes, ", "))
-	}
-	return all
+		r.goBack()
+		require.NoError(t, r.Cluster.Await(r.Ctx, rebalance.Healthy))
+		assert.Zero(t, r.documents())
+	}, confirmations)
 }
 
 func TestAMissedFlushThatWasCompletedSinceIsNotRepeated(t *testing.T) {
-	onRoutes(t, false, func(t *testing.T, r *rewound) {
+	withAndWithoutAgents(t, func(t *testing.T, r *rewound) {
 		r.missFlush()
 		r.copyNow()
 		r.reconnect()
@@ -124,11 +147,61 @@ func TestAMissedFlushThatWasCompletedSinceIsNotRepeated(t *testing.T) {
 		log := r.recordLog()
 		r.goBack()
 		r.AwaitServed(written)
-		assert.Equal(t, 1, log.count("erasure_not_resumed"))
+		assert.Zero(t, log.count("documents_erased"))
+		status, err := r.Cluster.Status(r.Ctx)
+		require.NoError(t, err)
+		assert.Empty(t, status.Erasing)
+	}, adoptions, confirmations, map[string]route{"copied, and not noticed": {}})
+}
+
+// leaveFlushOfRelease13 stores a flush that n2 has yet to carry out, as release 1.3 recorded it.
+func (r *rewound) leaveFlushOfRelease13(serving string) {
+	status, err := r.Cluster.Status(r.Ctx)
+	require.NoError(r.T, err)
+	require.NoError(r.T, r.Cluster.Close(r.Ctx))
+	record := `{"schema":1,"erasures":[{"bucket":"orders","uuid":"` + status.Buckets[0].UUID + `","config":"","nodes":["n2"]` + serving + `}]}`
+	_, err = r.config.Store.CompareAndSet(r.Ctx, "erasures", []byte(record), 0)
+	require.NoError(r.T, err)
+}
+
+func TestLaterWritesAreSavedBeforeAFlushOfRelease13IsCompleted(t *testing.T) {
+	onRoutes(t, false, func(t *testing.T, r *rewound) {
+		later := 0
+		for key := range r.Write(100, "later") {
+			if r.Map()[r.VB(key)].Active() == "n2" {
+				later++
+			}
+		}
+		r.leaveFlushOfRelease13(`,"serving":["n2"]`)
 		r.restartManager()
+		status, err := r.Cluster.Status(r.Ctx)
+		require.NoError(t, err)
+		require.Len(t, status.Erasing, 1, "there is no folder to save them in")
+
+		r.config.DivergedFolder = t.TempDir()
+		r.restartManager()
+		require.NoError(t, r.Cluster.Await(r.Ctx, rebalance.Healthy))
+		status, err = r.Cluster.Status(r.Ctx)
+		require.NoError(t, err)
+		assert.Empty(t, status.Erasing)
+		require.Len(t, status.Saved, 1)
+		assert.Equal(t, later, status.Saved[0].Changes)
+		assert.NotEmpty(t, status.Buckets[0].Losses)
+	}, currentStore)
+}
+
+// The record has no branches, and the store may be older than the flush's completion.
+func TestCopiesOfUnknownAgeAreKept(t *testing.T) {
+	onRoutes(t, false, func(t *testing.T, r *rewound) {
+		written := r.Write(100, "new")
+		r.leaveFlushOfRelease13("")
+		r.copyNow()
+
+		log := r.recordLog()
+		r.goBack()
+		r.AwaitServed(written)
 		assert.Equal(t, 1, log.count("erasure_not_resumed"))
-		assert.Equal(t, []string{"orders on n2"}, r.cancelledErasures())
-	}, adoptions, confirmations, map[string]route{"superseding and adopted": {supersedes: true, isAdopted: true}})
+	}, confirmations)
 }
 
 // recordLog records what later managers log.

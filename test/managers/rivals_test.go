@@ -14,7 +14,9 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/shearpin/shearpin/actors/actortest"
 	"github.com/shearpin/shearpin/rebalance"
+	"github.com/shearpin/shearpin/rebalance/rebalancetest"
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/supervisor"
 	"github.com/shearpin/shearpin/test/support/clustertest"
@@ -96,4 +98,35 @@ func ids(node supervisor.Node) []string {
 		all = append(all, ids(child)...)
 	}
 	return all
+}
+
+// The first manager's own write would raise its revision above the rival's, so it must look first.
+func TestAManagerThatWasReplacedRepairsNothing(t *testing.T) {
+	clustertest.InVirtualTime(t, func(t *testing.T) {
+		var config rebalance.Config
+		w := clustertest.New(t, 3, 3, clustertest.Orders, func(c *rebalance.Config) { c.Store = store.NewMemory(); config = *c })
+		w.Write(100, "doc")
+		first := w.Cluster
+		var backup bytes.Buffer
+		require.NoError(t, first.Backup(w.Ctx, &backup))
+		config.Store, config.Dial = (&outdatedStore{t: t, copy: backup.Bytes()}).store(false), clustertest.Dialer(t, "rival")
+		for _, node := range config.Nodes {
+			clustertest.Network(t).Forbid(rebalancetest.Manager, node.Addr, true)
+			clustertest.Network(t).Reset(rebalancetest.Manager, node.Addr)
+		}
+		w.Cluster = clustertest.Open(t, config)
+		w.Janitor()
+		_, err := w.Cluster.Failover(w.Ctx, rebalance.FailoverRequest{Nodes: []string{"n0"}, AllowUnsafe: true})
+		require.NoError(t, err)
+		require.NoError(t, w.Cluster.Close(w.Ctx))
+
+		for _, node := range config.Nodes {
+			clustertest.Network(t).Forbid(rebalancetest.Manager, node.Addr, false)
+		}
+		actortest.Elapse(30 * time.Second)
+		report, err := first.Janitor(w.Ctx)
+		require.NoError(t, err)
+		require.ErrorContains(t, report.Problem(), "another manager has taken over")
+		assert.Zero(t, w.ActivesOn("n0"), "the rival's failover was undone")
+	})
 }

@@ -19,6 +19,8 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/shearpin/shearpin/dcp/kv"
+	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/rebalance/client"
 	"github.com/shearpin/shearpin/rebalance/cluster"
@@ -165,6 +167,10 @@ func TestRealResponsesMatchOpenAPISpec(t *testing.T) {
 	poll()
 	ok(api.FlushBucket(ctx, "carts", client.Erase{Confirm: true}))
 	ok(api.DeleteBucket(ctx, "carts", client.Erase{Confirm: true}))
+	m.createForeignBucket("theirs")
+	ok(api.Janitor(ctx))
+	poll()
+	ok(nil, api.IgnoreBucket(ctx, "theirs"))
 	refused(api.DeleteBucket(ctx, "orders", client.Erase{}))
 	refused(api.Promote(ctx, "orders", client.Promotion{VB: 1, Node: "n0"}))
 
@@ -221,4 +227,16 @@ func TestRealResponsesMatchOpenAPISpec(t *testing.T) {
 	ok(api.RestoreUsers(ctx, cluster.SavedUsers{Accounts: []byte("{}")}))
 	ok(api.RemoveUser(ctx, "shop"))
 	refused(api.RemoveUser(ctx, "shop"))
+}
+
+// createForeignBucket creates a bucket with a document on n0, as another program might.
+func (m *testManager) createForeignBucket(name string) {
+	engine, err := kv.Connect(m.Context(), kv.Endpoint{Addr: m.nodes[0].Addr()}, "")
+	require.NoError(m, err)
+	defer engine.Close()
+	require.NoError(m, engine.CreateBucket(m.Context(), name, "max_vbuckets=1"))
+	require.NoError(m, engine.SelectBucket(m.Context(), name))
+	require.NoError(m, engine.SetVBucket(m.Context(), 0, mcbp.VBucketActive, nil))
+	_, err = engine.Set(m.Context(), 0, "key", nil, 0, 0, 0)
+	require.NoError(m, err)
 }

@@ -29,6 +29,7 @@ type bucketsCommand struct {
 	Flush  bucketsFlushCommand  `cmd:"" help:"Delete all documents in a bucket. Asks for confirmation."`
 	Delete bucketsDeleteCommand `cmd:"" help:"Delete a bucket with all its documents. Asks for confirmation."`
 	Adopt  bucketsAdoptCommand  `cmd:"" help:"Recover a bucket's newest map from the nodes, if the manager's store is out of date or lost."`
+	Ignore bucketsIgnoreCommand `cmd:"" help:"Stop reporting a bucket that the nodes have and the manager's store lacks, because it is somebody else's."`
 	Map    bucketsMapCommand    `cmd:"" help:"Show the active and replica nodes of every vbucket in a bucket."`
 
 	AcknowledgeLoss bucketsAcknowledgeLossCommand `cmd:"" help:"Stop reporting a bucket's possible losses, once you have dealt with them."`
@@ -304,6 +305,20 @@ func (c *confirmation) erase(f *managerFlags, erase eraser, bucket, done string,
 	})
 }
 
+type bucketsIgnoreCommand struct {
+	managerFlags
+
+	Name string `arg:"" help:"The bucket."`
+}
+
+func (c *bucketsIgnoreCommand) run(s streams) int {
+	return call(&c.managerFlags, s, func(api *client.Client, ctx context.Context) (struct{}, error) {
+		return struct{}{}, api.IgnoreBucket(ctx, c.Name)
+	}, func(screen *console.Console, _ struct{}) {
+		screen.Step("ignoring " + c.Name + ": it isn't backed up, and it loses the documents of any node that you remove")
+	})
+}
+
 type bucketsAdoptCommand struct {
 	managerFlags
 
@@ -335,8 +350,7 @@ func (c *bucketsAdoptCommand) show(screen *console.Console, b rebalance.BucketSt
 		b.Map.Lost += b.Map.Nodes[node].Active
 	}
 	screen.Buckets(rebalance.Status{Buckets: []rebalance.BucketStatus{b}})
-	screen.Step("the settings for compaction and copying come from the store, " +
-		"and so do the other settings if all engines had restarted; check them")
+	screen.Step("check the bucket's settings: without agents, they may be those of the store's backup")
 }
 
 // standalone implements "buckets adopt --standalone", for when no manager is running. The command

@@ -19,7 +19,7 @@ func TestCompletionOffersValidNextWords(t *testing.T) {
 		"he":                          "help",
 		"help nodes r":                "remove retire",
 		"help failover ":              "",
-		"buckets ":                    "list create edit flush delete adopt map acknowledge-loss",
+		"buckets ":                    "list create edit flush delete adopt ignore map acknowledge-loss",
 		"buckets --j":                 "--json",
 		"buckets create x --qu":       "--quota",
 		"buckets create ":             "",

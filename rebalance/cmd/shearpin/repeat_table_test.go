@@ -56,6 +56,7 @@ var repetitions = map[string][]repetition{
 		given: slowRebalance, twice: "a --yes --if-exists",
 	}},
 	"buckets adopt":            {{given: twoBuckets, twice: "orders", pair: [2]string{"a", "b"}}},
+	"buckets ignore":           {{twice: "a", pair: [2]string{"a", "b"}, refusal: "is not a bucket that the nodes have"}},
 	"buckets acknowledge-loss": {{twice: "orders", pair: [2]string{"orders", "orders"}}},
 
 	"collections create": {{

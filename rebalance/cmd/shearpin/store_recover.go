@@ -110,7 +110,7 @@ func (c *storeRecoverCommand) oldStore(ctx context.Context, prefix, nightly stri
 			}
 		}
 		if path == "" {
-			fmt.Fprintln(s.out, "Without --backup, the store is rebuilt from the nodes. You will have to add all users again.")
+			fmt.Fprintln(s.out, "Without --backup, the store is rebuilt from the nodes. Check the users afterwards.")
 			return store.NewMemory(), nil
 		}
 	}
@@ -122,7 +122,7 @@ func (c *storeRecoverCommand) oldStore(ctx context.Context, prefix, nightly stri
 	if err := store.Restore(ctx, bytes.NewReader(text), old); err != nil {
 		return nil, fmt.Errorf("%s: %w. Choose another backup with --backup; to skip a nightly backup, rename it", path, err)
 	}
-	fmt.Fprintf(s.out, "The store is taken from %s. Later changes to users and settings are lost.\n", path)
+	fmt.Fprintf(s.out, "The store is taken from %s. Later changes to users and buckets are taken from the agents.\n", path)
 	return old, nil
 }
 

@@ -10,6 +10,7 @@ import (
 	"strings"
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/advice"
 )
 
 // Unmet returns the reasons why the given conditions don't hold, or nil if they all hold. Settled
@@ -119,6 +120,10 @@ func unhealthy(s cluster.Status) (unmet []cluster.Unmet) {
 	}
 	for _, node := range slices.Sorted(maps.Keys(s.UsersBehind)) {
 		unmet = append(unmet, ofNode(node, "%s has not confirmed the latest user changes: %s", node, s.UsersBehind[node]))
+	}
+	for _, b := range s.UnknownBuckets {
+		reason := advice.UnknownBucket(b.Name, b.Nodes).String()
+		unmet = append(unmet, cluster.Unmet{Condition: cluster.Healthy, Bucket: b.Name, Reason: reason})
 	}
 	for _, p := range s.ClientProblems {
 		u := cluster.Unmet{Condition: cluster.Healthy, Kind: p.Kind, Reason: p.Text}

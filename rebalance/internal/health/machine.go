@@ -433,6 +433,7 @@ func (m *machine) updateState(n *node, now time.Time) []effect {
 	n.Problem = node.Problem
 	n.Reason = node.Reason
 	n.WasShutDown = node.State == cluster.NodeDown && (n.WasShutDown || n.failure.Stopping)
+	n.WasRefused = node.Problem == cluster.NodeRefused || (n.WasRefused && node.Silent())
 	n.Exited, n.FullBuckets = node.Problem == cluster.NodeRefused && n.failure.Exited, ""
 	if node.Problem == cluster.NodeFull && n.Refuses+n.Machine.Unwritable+n.Unreadable+n.outages.whyFlapping(now) == "" {
 		n.FullBuckets = outOfMemory(n.buckets.signs)

@@ -29,6 +29,9 @@ type Node struct {
 	// WasShutDown means that the node is down, and that its outage began with an orderly shutdown
 	// of its engine.
 	WasShutDown bool
+	// WasRefused means that the engine refused connections when the node was last reached, and that
+	// there has been no sign of it since.
+	WasRefused bool
 	// Exited means that the node is down, and that its agent has proof that the engine's process
 	// has ended.
 	Exited bool

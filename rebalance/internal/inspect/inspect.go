@@ -76,8 +76,8 @@ type Parts struct {
 	Differences func(config cluster.BucketConfig, servers []string) []cluster.HealthProblem
 	// Erasures are the flushes and deletions that some nodes have yet to carry out.
 	Erasures func() []store.Erasure
-	// DroppedErasures are the flushes and deletions that were recently cancelled.
-	DroppedErasures func() []store.Erasure
+	// UnknownBuckets lists the buckets that the nodes have and the store lacks.
+	UnknownBuckets func(context.Context) ([]cluster.UnknownBucket, error)
 
 	Orchestrator interface {
 		HasAddedBack(ctx context.Context, doc store.BucketDoc) bool

@@ -74,11 +74,8 @@ func (in *Inspector) ReadStatus(ctx context.Context, withForecast bool) (cluster
 			status.Erasing = append(status.Erasing, erasing)
 		}
 	}
-	for _, dropped := range in.DroppedErasures() {
-		cancelled := cluster.CancelledErasure{
-			Bucket: dropped.Bucket, Deleted: dropped.Deleted, Nodes: slices.Clone(dropped.Nodes), At: dropped.Dropped,
-		}
-		status.CancelledErasures = append(status.CancelledErasures, cancelled)
+	if status.UnknownBuckets, err = in.UnknownBuckets(ctx); err != nil {
+		return status, err
 	}
 	if status.LastReport, err = in.Orchestrator.LastReport(ctx); err != nil {
 		return status, err

@@ -16,6 +16,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/erase"
 	"github.com/shearpin/shearpin/rebalance/internal/guardrail"
 	"github.com/shearpin/shearpin/rebalance/internal/health"
+	"github.com/shearpin/shearpin/rebalance/internal/mirror"
 	"github.com/shearpin/shearpin/rebalance/internal/nodes"
 	"github.com/shearpin/shearpin/rebalance/internal/publish"
 	"github.com/shearpin/shearpin/rebalance/internal/repair"
@@ -47,6 +48,8 @@ type Parts struct {
 	Demoter   *nodes.Demoter
 	Engines   *nodes.Engines
 	Eraser    *erase.Eraser
+	Mirror    *mirror.Service
+	Unknown   *nodes.UnknownBuckets
 	Router    *nodes.Router
 	Retirer   *nodes.Retirer
 	Guard     *nodes.Guard
@@ -307,6 +310,9 @@ func (p *process) run(ctx, waiting context.Context, request Request) (reports []
 			p.Demoter.DemoteFailedOver(waiting, true)
 		}
 	})
+	if p.Polls && request.Buckets == nil && request.Reason != ReasonFailover {
+		demoting.Go(func() { p.Unknown.Survey(ctx) })
+	}
 	buckets, work := request.Buckets, p.repair
 	switch {
 	case request.Reason == ReasonOutdated:
@@ -352,6 +358,11 @@ func (p *process) repair(ctx context.Context, request Request, bucket string, aw
 		options.ConnectTimeout = commandConnectTimeout
 		p.forgetAdmissions(ctx, bucket)
 	}
+	if doc, err := p.Buckets.Look(ctx, bucket); err == nil && request.Reason == ReasonPeriodic {
+		// One node is enough to notice a rival while there is nothing to repair. A repair asks all
+		// of them before it changes anything, and reports the hold that either check has caused.
+		_ = p.Staleness.CheckForRival(ctx, bucket, doc.Servers[:min(1, len(doc.Servers))])
+	}
 	options.Replaced = settings.NamesOf(p.Members.FailedOver())
 	result := p.Bucket(ctx, bucket, options)
 	for node, vbs := range result.Demoted {
@@ -367,11 +378,6 @@ func (p *process) repair(ctx context.Context, request Request, bucket string, aw
 	if doc, err := p.Buckets.Get(ctx, bucket); err == nil {
 		p.Router.Expect(bucket, doc.Map)
 		p.handleRival(ctx, doc, report.Errs)
-		if request.Reason == ReasonPeriodic && len(report.Errs) == 0 { // all servers have just answered, so this is unlikely to wait
-			if err := p.Staleness.CheckForRival(ctx, doc); err != nil {
-				p.log.Debug("map_not_read", "bucket", bucket, "err", err) // the next run tries again
-			}
-		}
 		p.ReleaseSnapshots(ctx, doc)
 	}
 	return report

@@ -15,6 +15,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/nodes"
 	"github.com/shearpin/shearpin/rebalance/internal/remote"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/wire"
+	"github.com/shearpin/shearpin/rebalance/internal/settings"
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 	"github.com/shearpin/shearpin/rebalance/store"
 )
@@ -129,6 +130,14 @@ func (m repairMaps) Check(ctx context.Context, doc store.BucketDoc, copies map[s
 		return err
 	}
 	return m.parts.Staleness.Compare(ctx, doc, copies)
+}
+
+// Claim is the first change of every repair, failover and rebalance.
+func (m repairMaps) Claim(ctx context.Context, bucket string, epoch uint64) error {
+	if err := m.parts.Staleness.CheckForRival(ctx, bucket, settings.NamesOf(m.parts.Members.Active())); err != nil {
+		return err
+	}
+	return m.Buckets.Claim(ctx, bucket, epoch)
 }
 
 func (m repairMaps) Publish(ctx context.Context, bucket string) {

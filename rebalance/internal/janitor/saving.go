@@ -28,8 +28,8 @@ type saver struct{ parts *Parts }
 // been. It keeps the copy from being mistaken for an ordinary replica.
 //
 // If the store is restored from a backup, outdated marks are harmless, because they no longer match
-// their copies. If a mark is lost, the janitor usually just saves the copy again. But if the save
-// was interrupted, the copy may be deleted unsaved.
+// their copies. The agents keep the newer marks. Without agents, the janitor usually just saves the
+// copy again. But if the save was interrupted, the copy may be deleted unsaved.
 func (s saver) marks(bucket string) *catalog.Cached[[]diverged.Mark] {
 	return catalog.Keep[[]diverged.Mark](s.parts.Store, "diverged/"+bucket)
 }
@@ -43,6 +43,7 @@ func (s saver) Marks(ctx context.Context, bucket string) ([]diverged.Mark, error
 }
 
 func (s saver) KeepMarks(ctx context.Context, bucket string, marks []diverged.Mark) error {
+	defer s.parts.Mirror.Share(ctx)
 	return s.marks(bucket).Save(ctx, marks)
 }
 

@@ -1,6 +1,7 @@
 package nodes
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -28,12 +29,14 @@ func configKey(bucket string) string { return "bucket-config/" + bucket }
 // StoredConfig is a bucket's settings as they are stored.
 //
 // After the store is restored from a backup, the settings may be outdated, or the Directory may be
-// that of an earlier bucket with the same name. The manager normally notices, because the engines
-// have a newer map. It then leaves the bucket alone until an operator runs rebalance.Cluster.Adopt,
-// which reads the settings from the engines. But if all engines have restarted, they have forgotten
-// that map, and get the outdated settings.
+// that of an earlier bucket with the same name. The agents have the newest settings: see package
+// mirror. Without agents, rebalance.Cluster.Adopt reads them from the engines, unless all engines
+// have restarted and so forgotten them.
 type StoredConfig struct {
 	cluster.BucketConfig
+	// UUID is the UUID of the bucket that the settings belong to. It may be empty. In a cluster
+	// with agents, [Configs.Identify] fills it in before the agents get the settings.
+	UUID string `json:",omitempty"`
 	// TakenOver means that the bucket was taken over from a standalone node, and still has that
 	// node's settings. While it is set, a request to create the bucket configures the existing one
 	// instead of failing.
@@ -61,8 +64,8 @@ type StoredConfig struct {
 	// other fields are then empty. [Configs.NewDirectory] uses the UUID to give the next bucket a
 	// fresh directory.
 	//
-	// If a restore of the store loses the UUID, the next bucket may reuse the old directory, and
-	// inherit the deleted bucket's empty collections.
+	// Without agents, a restore of the store can lose the UUID. The next bucket may then reuse the
+	// old directory, and inherit the deleted bucket's empty collections.
 	Deleted string `json:",omitempty"`
 }
 
@@ -77,7 +80,7 @@ func (c *Configs) Save(ctx context.Context, config StoredConfig) error {
 	if err := c.requireFormat(ctx, cluster.BucketConfig{}, config.BucketConfig); err != nil {
 		return err
 	}
-	return catalog.ReplaceJSON(ctx, c.store, configKey(config.Name), config)
+	return catalog.Keep[StoredConfig](c.store, configKey(config.Name)).Save(ctx, config)
 }
 
 // Config returns the settings that a bucket was created with.
@@ -112,9 +115,13 @@ func (c *Configs) Stored(ctx context.Context, bucket string) (config StoredConfi
 	return config, nil
 }
 
-// markDeleted records that a bucket has been deleted.
+// markDeleted records that a bucket has been deleted, unless the settings are those of a later one.
 func (c *Configs) markDeleted(ctx context.Context, bucket, uuid string) error {
-	return catalog.IgnoreNotFound(c.Change(ctx, bucket, func(config *StoredConfig) { *config = StoredConfig{Deleted: uuid} }))
+	return catalog.IgnoreNotFound(c.Change(ctx, bucket, func(config *StoredConfig) {
+		if config.Deleted == "" && cmp.Or(config.UUID, uuid) == uuid {
+			*config = StoredConfig{Deleted: uuid}
+		}
+	}))
 }
 
 // NewDirectory returns the directory for the files of a new bucket. Engines leave some files of

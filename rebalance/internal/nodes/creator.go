@@ -18,6 +18,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/collections"
 	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
+	"github.com/shearpin/shearpin/rebalance/internal/mirror"
 	"github.com/shearpin/shearpin/rebalance/internal/publish"
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
 	"github.com/shearpin/shearpin/rebalance/store"
@@ -34,6 +35,7 @@ type Creator struct {
 	members   *catalog.Members
 	router    *Router
 	guard     *Guard
+	mirror    *mirror.Service
 	warmups   *Warmups
 	reported  *Reported
 	toWatcher func(msg any)
@@ -169,6 +171,9 @@ func (c *Creator) CreateAgain(ctx context.Context, bucket, node string) error {
 // returns once the engine has loaded the bucket's data from disk.
 func (c *Creator) LoadAgain(ctx context.Context, bucket, node string) error {
 	return c.withLock(ctx, bucket, node, func(ctx context.Context) error {
+		if err := c.recall(ctx, bucket, node); err != nil {
+			return err
+		}
 		config, err := c.Config(ctx, bucket) // read under the lock, because the bucket may have been deleted while we waited
 		if err != nil {
 			return err

@@ -1,16 +1,14 @@
 package nodes
 
 import (
+	"cmp"
 	"context"
 	"errors"
-	"log/slog"
 	"slices"
 	"strings"
 
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
-	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
-	"github.com/shearpin/shearpin/rebalance/internal/publish"
-	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
+	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
@@ -72,8 +70,12 @@ func (c *Creator) sweep(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	configs, err := c.all(ctx) // a bucket that has yet to be adopted keeps its records too
+	if err != nil {
+		return err
+	}
 	for _, record := range records {
-		if bucket := strings.Split(record.Key, "/")[1]; slices.ContainsFunc(docs,
+		if bucket := strings.Split(record.Key, "/")[1]; configs[bucket].UUID != "" || slices.ContainsFunc(docs,
 			func(doc store.BucketDoc) bool { return doc.Name == bucket }) {
 			continue
 		}
@@ -88,147 +90,71 @@ func (c *Creator) sweep(ctx context.Context) error {
 // deleting buckets, ResumeErasures also removes those buckets from the store. The janitor erases
 // the copies on the nodes.
 func (n *Nodes) ResumeErasures(ctx context.Context) error {
+	if err := n.dateErasures(ctx); err != nil {
+		return err
+	}
 	if err := n.Eraser.Load(ctx); err != nil {
 		return err
 	}
 	for _, left := range n.Eraser.Left() {
-		if _, isDoubted := n.Staleness.doubted.Load(left.Bucket); !isDoubted {
-			logResumed(n.Log, left)
-		}
+		n.Log.With("part", "orchestrator", "bucket", left.Bucket).Info("erasure_resumed", "deleted", left.Deleted, "nodes", left.Nodes)
 		if left.Deleted {
 			if err := n.Creator.DropBucket(ctx, left.Bucket, left.UUID); err != nil {
 				return err
 			}
 		}
 	}
+	if _, err := n.dropDeleted(ctx); err != nil { // the last manager may have stopped in the middle of [Nodes.FollowRecords]
+		return err
+	}
 	n.Creator.Sweep(ctx)
 	return nil
 }
 
-func logResumed(log *slog.Logger, erasure store.Erasure) {
-	log.With("part", "orchestrator", "bucket", erasure.Bucket).Info("erasure_resumed", "deleted", erasure.Deleted, "nodes", erasure.Nodes)
-}
-
-// An erasure is a flush or deletion of a bucket that some nodes have yet to carry out. A store that
-// was restored from a backup may list an erasure that has since been completed. Repeating that
-// erasure would delete new documents.
-//
-// Whenever a node completes an erasure, the bucket's map gets a new revision. So the manager asks
-// the witnesses, the servers that have nothing to erase. It proceeds if each of them has a map, and
-// none is newer than the store's. Otherwise it cancels the erasure, preferring the return of old
-// documents to the loss of new ones.
-
-// errErasureInDoubt is the reason for postponing a flush or deletion on a node while the store may
-// be outdated. The node's copies are left alone until [Staleness.checkErasures] has found out
-// whether they still have to be erased.
-var errErasureInDoubt = errors.New("the bucket's other nodes have not yet confirmed that the store is current")
-
-// mayErase returns an error if a node's copies of a bucket must not be erased now.
-func (n *Nodes) mayErase(ctx context.Context, bucket, node string) error {
-	if err := n.Guard.Pass(ctx, Erase, bucket, node); err != nil {
+// dateErasures fills in [store.Erasure].Generation where an older release has left it out. Such an
+// erasure is from the current generation, unless the store has just been restored.
+func (n *Nodes) dateErasures(ctx context.Context) error {
+	isUndated := func(x store.Erasure) bool { return x.Generation == 0 }
+	left, err := n.Buckets.Erasures(ctx)
+	if err != nil || !slices.ContainsFunc(left, isUndated) {
 		return err
 	}
-	if _, isDoubted := n.Staleness.doubted.Load(bucket); isDoubted {
-		return errErasureInDoubt
-	}
-	return nil
-}
-
-// DoubtErasures suspends a bucket's pending flushes and deletions until the bucket's servers
-// confirm that the store is up to date. An outdated store may list a flush that is already
-// complete, and repeating it would delete new documents.
-//
-// Only servers with nothing to erase can confirm the store. If there are none, DoubtErasures
-// cancels the flushes and deletions.
-//
-// It must be called before [Nodes.ResumeErasures].
-func (s *Staleness) DoubtErasures(ctx context.Context, bucket string) error {
-	pending, witnesses, err := s.pendingErasures(ctx, bucket)
-	if err != nil || len(pending) == 0 {
-		return err
-	}
-	if len(witnesses) == 0 {
-		return s.eraser.Forget(ctx, bucket)
-	}
-	s.doubted.Store(bucket, true)
-	return nil
-}
-
-// CancelErasures drops a bucket's pending flushes and deletions when the manager rebuilds the
-// bucket's stored state from its nodes. They may already be complete, and repeating them would
-// delete new documents.
-//
-// [Staleness.checkErasures] won't do here. It trusts the store if no server has a higher map
-// revision, but even an outdated store's revision grows with each write.
-func (s *Staleness) CancelErasures(ctx context.Context, bucket string) error {
-	if err := s.eraser.Forget(ctx, bucket); err != nil {
-		return err
-	}
-	s.doubted.Delete(bucket)
-	return nil
-}
-
-// checkErasures asks a bucket's servers whether the store is up to date. If so, it resumes the
-// bucket's pending flushes and deletions. Otherwise it drops them, because they may already be
-// complete.
-//
-// It only asks the servers that have nothing to erase, and fails without deciding if one of them
-// doesn't answer.
-func (s *Staleness) checkErasures(ctx context.Context, bucket string) error {
-	pending, witnesses, err := s.pendingErasures(ctx, bucket)
+	generation, err := n.Buckets.Generation(ctx)
 	if err != nil {
 		return err
 	}
-	if len(pending) == 0 {
-		s.doubted.Delete(bucket)
-		return nil
-	}
-	areDue, err := s.confirmedBy(ctx, bucket, witnesses)
-	if err == nil && !areDue {
-		err = s.eraser.Forget(ctx, bucket)
-	}
+	restored, err := n.Buckets.Copied(ctx)
 	if err != nil {
 		return err
 	}
-	if _, wasDoubted := s.doubted.LoadAndDelete(bucket); wasDoubted && areDue {
-		for _, erasure := range pending {
-			logResumed(s.log, erasure)
+	for _, version := range restored {
+		generation = min(generation, version.Generation)
+	}
+	_, err = n.Buckets.ChangeErasures(ctx, func(left []store.Erasure) []store.Erasure {
+		for i := range left {
+			left[i].Generation = cmp.Or(left[i].Generation, generation)
 		}
-	}
-	return nil
-}
-
-// pendingErasures returns the flushes and deletions of a bucket that some nodes have yet to carry
-// out. It also returns the witnesses: the bucket's servers that have nothing to erase. A bucket
-// that isn't in the store has no witnesses.
-func (s *Staleness) pendingErasures(ctx context.Context, bucket string) (pending []store.Erasure, witnesses []string, err error) {
-	all, err := s.buckets.Erasures(ctx)
-	if err != nil {
-		return nil, nil, err
-	}
-	doc, err := s.buckets.Get(ctx, bucket)
-	witnesses = doc.Servers
-	for _, erasure := range all {
-		if erasure.Bucket == bucket {
-			pending, witnesses = append(pending, erasure), lists.Exclude(witnesses, erasure.Nodes...)
-		}
-	}
-	return pending, witnesses, catalog.IgnoreNotFound(err)
-}
-
-// confirmedBy reports whether the given servers of a bucket confirm that the store is up to date.
-// They do if each of them has a map of the bucket, and that map is no newer than the store's. An
-// empty list of servers confirms nothing.
-func (s *Staleness) confirmedBy(ctx context.Context, bucket string, witnesses []string) (bool, error) {
-	if len(witnesses) == 0 {
-		return false, nil
-	}
-	answers, err := engineconn.OnNodes(witnesses, "asking for the map", func(node string) (publish.Published, error) {
-		return s.PublishedOn(ctx, node, bucket)
+		return left
 	})
-	if err != nil {
-		return false, err
+	return err
+}
+
+// openToErase implements [erase.Options].Open. A flushed bucket may turn out to have only new
+// documents, and then stays loaded. So it is loaded as for clients, if the store has its settings.
+func (n *Nodes) openToErase(ctx context.Context, erasure store.Erasure, node string) (created enginecmd.Created, err error) {
+	if err := n.Guard.Pass(ctx, lookForOld, erasure.Bucket, node); err != nil {
+		return created, err
 	}
-	stored, err := s.readStored(ctx, bucket) // after the answers, so that a map published meanwhile does not look newer
-	return !slices.ContainsFunc(witnesses, func(node string) bool { return !stored.covers(answers[node]) }), err
+	doc, err := n.Buckets.Look(ctx, erasure.Bucket)
+	if catalog.IgnoreNotFound(err) != nil {
+		return created, err
+	}
+	if erasure.Deleted || doc.UUID != erasure.UUID {
+		return enginecmd.CreateBucket(ctx, n.send, node, enginecmd.Create{Bucket: erasure.Bucket, Config: erasure.Config})
+	}
+	config, err := n.Creator.Config(ctx, erasure.Bucket)
+	if err != nil {
+		return created, err
+	}
+	return n.Creator.Open(ctx, n.send, node, config)
 }

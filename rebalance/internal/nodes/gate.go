@@ -4,6 +4,7 @@ import (
 	"errors"
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/mirror"
 )
 
 // This file is the only place that decides whether the manager may use a node. There are five
@@ -11,7 +12,7 @@ import (
 //
 //   - It is down.
 //   - Its KV engine belongs to another cluster.
-//   - It has a newer map than the store.
+//   - It has a newer map than the store, or its agent has records that the store disputes.
 //   - It still has the documents of a bucket that was flushed or deleted.
 //   - It has served another bucket of the same name.
 //
@@ -62,6 +63,9 @@ var (
 	Change = Purpose{store: ifConfirmed}
 	// create lists the checks that must pass before a bucket is created on a node.
 	create = Purpose{engine: ifStillOurs, left: erasedUnderLock}
+	// lookForOld holds the checks for finding out whether a node has copies from before a flush or
+	// deletion.
+	lookForOld = Purpose{engine: ifOurs}
 	// Erase holds the checks for unloading a bucket, and for deleting the documents of a flushed or
 	// deleted bucket.
 	Erase = Purpose{engine: ifOurs, store: unlessNewer}
@@ -235,5 +239,6 @@ func newer(err error) bool {
 	var older *cluster.StoreOlderError
 	var unconfirmed *cluster.StoreUnconfirmedError
 	var exchanged *cluster.ExchangedNodesError
-	return errors.As(err, &older) || errors.As(err, &unconfirmed) || errors.As(err, &exchanged)
+	return errors.As(err, &older) || errors.As(err, &unconfirmed) || errors.As(err, &exchanged) ||
+		errors.As(err, new(*mirror.DisputeError))
 }

@@ -22,7 +22,7 @@ var purposes = map[string]Purpose{
 	"quiesce": quiesce, "take-over": TakeOver, "leave": Leave,
 	"start-agent": startAgent, "begin-epoch": beginEpoch, "command": changeCopies,
 	"end-replications": endReplications, "publish-map": publishMap, "publish-else": publishElse, "configure": Configure,
-	"while-held": whileHeld,
+	"while-held": whileHeld, "look-for-old": lookForOld,
 }
 
 // question is a fact about a node, with all its values.

@@ -8,6 +8,7 @@
 //	Engines          knows which engine is behind each name, and which cluster it belongs to
 //	Staleness        finds out whether the nodes have something newer than the store
 //	Creator          creates and deletes buckets on nodes; its Configs are their stored settings
+//	UnknownBuckets   finds the buckets that the nodes have and the store lacks
 //	Warmups          waits for nodes that load a bucket from disk
 //	Workers          sends commands to bucket workers
 //	Demoter          sets the copies of failed-over nodes to dead
@@ -32,6 +33,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
 	"github.com/shearpin/shearpin/rebalance/internal/erase"
 	"github.com/shearpin/shearpin/rebalance/internal/health"
+	"github.com/shearpin/shearpin/rebalance/internal/mirror"
+	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
@@ -48,7 +51,9 @@ type Options struct {
 	Router *Router
 	// Leadership provides the term that remote agents require of the manager that commands them.
 	Leadership *Leadership
-	Health     *health.Monitor
+	// Mirror has the agents' copies of the store's records. It may be nil.
+	Mirror *mirror.Service
+	Health *health.Monitor
 	// DialLiveness returns a connection that shows whether a node's engine is up.
 	DialLiveness func(node, bucket string) (enginecmd.LivenessConn, error)
 	// HangUp closes the connections to a former member.
@@ -59,7 +64,8 @@ type Options struct {
 	// Refused is called when a poll finds that a node refuses the clients of a bucket. Its last
 	// argument is the time at which the poll began.
 	Refused func(bucket, node string, asked time.Time)
-	// Emptied, Losing and Changed are as in [erase.Options].
+	// Emptied, Save, Losing and Changed are as in [erase.Options].
+	Save    func(ctx context.Context, node string, what workercmd.Save) error
 	Emptied func(ctx context.Context, doc store.BucketDoc, node string) error
 	Losing  func(ctx context.Context, doc store.BucketDoc, loss cluster.PossibleLoss) error
 	Changed func(bucket string)
@@ -85,6 +91,7 @@ type Nodes struct {
 	Workers   *Workers
 	Retirer   *Retirer
 	Warmups   *Warmups
+	Unknown   *UnknownBuckets
 	Durable   DurableReplicas
 	Reported  Reported
 
@@ -119,7 +126,7 @@ func New(o Options, unguarded enginecmd.Send) *Nodes {
 	n.Warmups = &Warmups{send: send, limits: o.Limits, last: map[bucketOn]warmup{}}
 	n.Creator = &Creator{
 		Configs: Configs{store: o.Store, buckets: o.Buckets, standbys: o.Standbys}, reported: &n.Reported,
-		members: o.Members, router: o.Router, guard: n.Guard, warmups: n.Warmups,
+		members: o.Members, router: o.Router, guard: n.Guard, mirror: o.Mirror, warmups: n.Warmups,
 		bucketLocks: bucketLocks, toWatcher: toWatcher, send: send, limits: o.Limits, log: o.Log,
 	}
 	n.Workers = &Workers{
@@ -128,13 +135,18 @@ func New(o Options, unguarded enginecmd.Send) *Nodes {
 	}
 	n.Eraser = erase.New(erase.Options{
 		Buckets: o.Buckets, Send: send, Locks: bucketLocks, EndReplications: n.Workers.renewRemote,
-		Emptied: o.Emptied, Losing: o.Losing, Changed: o.Changed, Log: o.Log,
-		Allowed: n.mayErase,
+		Emptied: o.Emptied, Save: o.Save, Losing: o.Losing, Changed: o.Changed, Log: o.Log,
+		Recall: o.Mirror.Recall, Remembers: o.Mirror.Remembers, Share: o.Mirror.Share, Open: n.openToErase,
+		Allowed: func(ctx context.Context, bucket, node string) error { return guard.Pass(ctx, Erase, bucket, node) },
 	})
 	n.Staleness = &Staleness{
 		members: o.Members, buckets: o.Buckets, guard: n.Guard, creator: n.Creator,
-		eraser: n.Eraser, send: send, limits: o.Limits, log: o.Log,
+		eraser: n.Eraser, mirror: o.Mirror, send: send, limits: o.Limits, log: o.Log,
 		known: map[string]*bucketStaleness{},
+	}
+	n.Unknown = &UnknownBuckets{
+		members: o.Members, buckets: o.Buckets, configs: &n.Creator.Configs, engines: n.Engines, guard: n.Guard, health: o.Health,
+		log: o.Log, running: map[string][]string{},
 	}
 	n.Creator.deleted = n.Staleness.forget
 	n.Demoter = &Demoter{members: o.Members, buckets: o.Buckets, router: o.Router, health: o.Health, guard: n.Guard, send: send, log: o.Log}

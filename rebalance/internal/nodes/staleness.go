@@ -10,6 +10,7 @@ import (
 	"slices"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/dcp/mcbp"
@@ -19,6 +20,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 	"github.com/shearpin/shearpin/rebalance/internal/erase"
+	"github.com/shearpin/shearpin/rebalance/internal/mirror"
 	"github.com/shearpin/shearpin/rebalance/internal/publish"
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
 	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
@@ -42,6 +44,7 @@ type Staleness struct {
 	guard   *Guard
 	creator *Creator
 	eraser  *erase.Eraser
+	mirror  *mirror.Service
 	send    enginecmd.Send
 	limits  *cluster.Limits
 	log     *slog.Logger
@@ -58,9 +61,6 @@ type Staleness struct {
 	// opened is the set of [bucketOn] keys for which [Staleness.CopiesLeftOn] created the bucket,
 	// but was cancelled before it could clean up. Its next call does the cleanup.
 	opened sync.Map
-	// doubted is the set of buckets whose pending flushes and deletions are suspended because the
-	// store may be outdated. [Staleness.checkErasures] either resumes or cancels them.
-	doubted sync.Map
 }
 
 // bucketStaleness summarises the nodes' answers about one bucket.
@@ -107,7 +107,8 @@ func (s *Staleness) fact(bucket, node string, getsMap bool) fact {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	staleness := s.known[bucket]
-	return fact{err: staleness.problem(), asked: staleness != nil && (!getsMap || staleness.answered[node])}
+	err := cmp.Or(s.mirror.BucketDispute(bucket), staleness.problem())
+	return fact{err: err, asked: staleness != nil && (!getsMap || staleness.answered[node])}
 }
 
 // ask is like [Staleness.Check], but also requires evidence that the store is up to date. Normally
@@ -149,10 +150,16 @@ func (s *Staleness) Check(ctx context.Context, bucket string) error {
 		}
 	}
 	answers, _ := engineconn.OnNodes(ask, "asking for the map", func(node string) (publish.Published, error) {
+		if err := s.mirror.Recall(ctx, node); err != nil {
+			return publish.Published{}, err
+		}
 		return s.PublishedOn(ctx, node, bucket)
 	})
 	if ctx.Err() != nil {
 		return context.Cause(ctx)
+	}
+	if err := s.mirror.BucketDispute(bucket); err != nil {
+		return err
 	}
 	stored, err := s.readStored(ctx, bucket) // after the answers, so that a map published meanwhile does not look newer
 	if err != nil {
@@ -164,11 +171,6 @@ func (s *Staleness) Check(ctx context.Context, bucket string) error {
 		}
 	}
 	staleness.judge(stored, ask, answers, before)
-	if _, isDoubted := s.doubted.Load(bucket); isDoubted && staleness.hold == nil {
-		if err := s.checkErasures(ctx, bucket); err != nil {
-			return err
-		}
-	}
 	if staleness.hold == nil && stored.restored && staleness.compared {
 		if err := s.Confirm(ctx, bucket); err != nil {
 			return err
@@ -229,7 +231,7 @@ func (s *Staleness) readStored(ctx context.Context, bucket string) (stored store
 		return stored, err
 	}
 	copied, err := s.buckets.Copied(ctx)
-	stored = storedMap{bucket: bucket, uuid: doc.UUID, revision: doc.Revision, generation: s.Generation.Load()}
+	stored = storedMap{bucket: bucket, uuid: doc.UUID, generation: s.Generation.Load()}
 	if stored.version, stored.restored = copied[bucket]; !stored.restored {
 		stored.version = store.Version{Generation: stored.generation, Revision: doc.Revision}
 	}
@@ -319,6 +321,9 @@ func (s *Staleness) Compare(ctx context.Context, doc store.BucketDoc, answers ma
 	hold := cmp.Or(strayActive(doc, active), foreignActive(doc, answers))
 	if hold == nil {
 		if err := s.Confirm(ctx, doc.Name); err != nil {
+			return err
+		}
+		if err := s.creator.followReplicas(ctx, doc); err != nil {
 			return err
 		}
 	}
@@ -429,6 +434,9 @@ func (s *Staleness) refuseStranger(ctx context.Context, at bucketOn) error {
 		return nil
 	}
 	doc, err := s.buckets.Get(ctx, at.bucket)
+	if err == nil { // another manager may have taken over while this one was cut off
+		err = s.CheckForRival(ctx, at.bucket, []string{at.node})
+	}
 	if err == nil {
 		err = s.RefuseStrangers(ctx, doc, at.node)
 	}
@@ -443,7 +451,6 @@ func (s *Staleness) forget(bucket string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	delete(s.known, bucket)
-	s.doubted.Delete(bucket)
 	for _, set := range []*sync.Map{&s.ours, &s.opened} {
 		for at := range set.Range {
 			if at.(bucketOn).bucket == bucket {
@@ -464,23 +471,33 @@ func (s *Staleness) Invalidate(bucket string) {
 	}
 }
 
-// CheckForRival checks whether another manager is changing the bucket. It reads the map on one
-// server, and calls [Staleness.Invalidate] if that map is newer than the store's.
+// rivalTimeout is how long [Staleness.CheckForRival] waits for a node. A failover may be waiting.
+const rivalTimeout = time.Second
+
+// CheckForRival returns a *[cluster.StoreOlderError] if another manager has given one of the nodes
+// a newer map of the bucket than the store's. The bucket is held from then on. Nodes that don't
+// answer are skipped. Call it before the bucket's document is written, because a write raises the
+// stored revision.
 //
 // Clusters with agents need no such check, because agents only obey one manager.
-func (s *Staleness) CheckForRival(ctx context.Context, doc store.BucketDoc) error {
-	if len(doc.Servers) == 0 || len(s.members.WithAgents()) > 0 {
+func (s *Staleness) CheckForRival(ctx context.Context, bucket string, nodes []string) error {
+	if len(s.members.WithAgents()) > 0 {
 		return nil
 	}
-	published, err := s.PublishedOn(ctx, doc.Servers[0], doc.Name)
+	asking, cancel := context.WithTimeout(ctx, rivalTimeout)
+	defer cancel()
+	answers, _ := engineconn.Each(nodes, func(node string) (publish.Published, error) { return s.PublishedOn(asking, node, bucket) })
+	stored, err := s.readStored(ctx, bucket) // after the answers, so that a map published meanwhile does not look newer
 	if err != nil {
 		return err
 	}
-	stored, err := s.readStored(ctx, doc.Name) // after the answer, so that a map published meanwhile does not look newer
-	if err == nil && published.UUID == stored.uuid && published.Version().Newer(stored.version) {
-		s.Invalidate(doc.Name)
+	for _, published := range answers {
+		if published.UUID == stored.uuid && published.Version().Newer(stored.version) {
+			s.Invalidate(bucket)
+			return s.Check(ctx, bucket)
+		}
 	}
-	return err
+	return nil
 }
 
 // handleDisconnect forgets that a node has passed [Staleness.RefuseStrangers], after the connection

@@ -25,18 +25,6 @@ type storedMap struct {
 	// generation is the store's current generation, which is part of each map that is published
 	// from it. A restore starts a new generation.
 	generation uint64
-	// revision is the current revision of the bucket's document.
-	revision uint64
-}
-
-// covers reports whether a map that a node has reported belongs to this bucket, and is no newer
-// than the stored map.
-func (m storedMap) covers(published publish.Published) bool {
-	latest := m.version
-	if published.Epoch == m.generation {
-		latest = store.Version{Generation: m.generation, Revision: m.revision}
-	}
-	return published.UUID == m.uuid && !published.Version().Newer(latest)
 }
 
 // judge compares the nodes' maps with the store. If the bucket must not be changed, it sets s.hold

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"fmt"
 	"maps"
 	"slices"
 	"strings"
@@ -12,6 +11,7 @@ import (
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/catalog"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 	"github.com/shearpin/shearpin/rebalance/internal/nodes"
 	"github.com/shearpin/shearpin/rebalance/internal/publish"
@@ -53,6 +53,9 @@ func (a *adoption) run(ctx context.Context) error {
 	if err := a.find(ctx); err != nil {
 		return err
 	}
+	if err := a.Mirror.SettleBucket(ctx, a.bucket); err != nil {
+		return err
+	}
 	doc, err := a.document(ctx)
 	if err != nil {
 		return err
@@ -85,6 +88,10 @@ func (a *adoption) run(ctx context.Context) error {
 	if err := a.Staleness.Confirm(ctx, a.bucket); err != nil {
 		return err
 	}
+	if err := a.Unknown.Own(ctx, a.bucket); err != nil {
+		return err
+	}
+	a.Mirror.Share(ctx)
 	a.Staleness.Trust(a.bucket, settings.NamesOf(a.Members.All())...)
 	a.Snapshot.forgetJanitor(a.bucket)
 	// Send the bucket's collections to its servers. A failure doesn't fail the adoption, because
@@ -111,9 +118,6 @@ func (a *adoption) doubtRecords(ctx context.Context, doc store.BucketDoc) error 
 	if err := a.CancelRetry(ctx); err != nil {
 		return err
 	}
-	if err := a.Staleness.CancelErasures(ctx, a.bucket); err != nil {
-		return err
-	}
 	if err := a.doubtRecordsOf(ctx, doc); err != nil {
 		return err
 	}
@@ -129,13 +133,23 @@ func (a *adoption) find(ctx context.Context) error {
 	_, restored := copied[a.bucket]
 	ask := lists.Exclude(settings.NamesOf(a.Members.All()), a.without...)
 	answers, _ := engineconn.OnNodes(ask, "asking for the map", func(node string) (publish.Published, error) {
+		if err := a.Mirror.Recall(ctx, node); err != nil {
+			return publish.Published{}, err
+		}
 		return a.Staleness.PublishedOn(ctx, node, a.bucket)
 	})
 	if silent := lists.Exclude(ask, slices.Sorted(maps.Keys(answers))...); len(silent) > 0 {
 		return &cluster.AdoptIncompleteError{Bucket: a.bucket, Nodes: silent, Without: a.without}
 	}
+	deleted, err := a.deletedUUIDs(ctx)
+	if err != nil {
+		return err
+	}
 	for _, node := range slices.Sorted(maps.Keys(answers)) {
 		m := answers[node]
+		if slices.Contains(deleted, m.UUID) {
+			continue // the node has missed the deletion
+		}
 		if restored && m.Epoch == a.Staleness.Generation.Load() {
 			continue // this map came from the outdated store
 		}
@@ -147,6 +161,18 @@ func (a *adoption) find(ctx context.Context) error {
 		return answers[node].UUID == a.newest.UUID && answers[node].Epoch == a.newest.Epoch
 	})
 	return nil
+}
+
+// deletedUUIDs returns the UUIDs of the deleted buckets of this name that a node may still have.
+func (a *adoption) deletedUUIDs(ctx context.Context) ([]string, error) {
+	stored, err := a.Creator.Stored(ctx, a.bucket)
+	uuids := []string{stored.Deleted}
+	for _, left := range a.Eraser.Left() {
+		if left.Deleted {
+			uuids = append(uuids, left.UUID)
+		}
+	}
+	return uuids, catalog.IgnoreNotFound(err)
 }
 
 // document converts the newest map into a document for the store.
@@ -161,10 +187,7 @@ func (a *adoption) document(ctx context.Context) (doc store.BucketDoc, err error
 // engines have restarted, and so have lost the published map. Even after a restart, an engine still
 // knows the chain of each vbucket for which it has the active copy.
 func (a *adoption) fromCopies(ctx context.Context) (doc store.BucketDoc, err error) {
-	doc, err = a.Buckets.Get(ctx, a.bucket)
-	if errors.Is(err, store.ErrNotFound) {
-		return doc, fmt.Errorf("bucket %q: %w", a.bucket, cluster.ErrNoPublishedMap)
-	}
+	doc, err = a.storedOrBlank(ctx)
 	if err != nil {
 		return doc, err
 	}
@@ -232,6 +255,9 @@ func (a *adoption) configure(ctx context.Context, servers []string) error {
 	if a.from == "" || (!known && !errors.Is(err, store.ErrNotFound)) {
 		return err
 	}
+	if stored.UUID == a.newest.UUID && a.Mirror.Remembers(a.from) {
+		return nil // the agents have brought the settings up to date, whereas an engine may have missed an edit
+	}
 	config := stored.BucketConfig
 	config.Name = a.bucket
 	config.VBuckets = len(a.newest.VBuckets.Map)
@@ -276,7 +302,7 @@ func (a *adoption) configure(ctx context.Context, servers []string) error {
 	if settings.LowersMaxTTL(config.BucketSettings, stored.BucketSettings) {
 		stored.TTLRaised, stored.TTLServers = cmp.Or(stored.TTLRaised, cluster.Unwatched), servers
 	}
-	stored.BucketConfig = config
+	stored.BucketConfig, stored.UUID = config, a.newest.UUID
 	stored.TombstoneEdit = a.newest.TombstoneEdit
 	return a.Creator.Save(ctx, stored)
 }

@@ -2,6 +2,7 @@ package orchestrator
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -10,9 +11,12 @@ import (
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/catalog"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
+	"github.com/shearpin/shearpin/rebalance/internal/erase"
 	"github.com/shearpin/shearpin/rebalance/internal/nodes"
 	"github.com/shearpin/shearpin/rebalance/store"
+	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
 // If no node has a map, an adoption has to reconstruct the map from the vbucket copies on the
@@ -35,13 +39,11 @@ func (a *adoption) readCopies(ctx context.Context, doc store.BucketDoc, members 
 		return nil, err
 	}
 	copies, err := engineconn.OnNodes(members, "asking for copies", func(node string) (nodeCopies, error) {
-		if !a.disaster && !slices.Contains(doc.Servers, node) {
-			return a.Staleness.CopiesLeftOn(ctx, node, config)
+		copies, err := a.loadCopies(ctx, doc, config, node)
+		if errors.As(err, new(*erase.Error)) && nodes.IsHold(err) { // its copies are due to be erased once the hold has ended
+			return nil, nil
 		}
-		if err := a.Creator.LoadAgain(ctx, a.bucket, node); err != nil {
-			return nil, err
-		}
-		return a.Staleness.CopiesOn(ctx, node, a.bucket)
+		return copies, err
 	})
 	if err != nil {
 		return nil, err
@@ -60,6 +62,36 @@ func (a *adoption) readCopies(ctx context.Context, doc store.BucketDoc, members 
 		}
 		return a.withoutReplaced(ctx, node, copies)
 	})
+}
+
+func (a *adoption) loadCopies(ctx context.Context, doc store.BucketDoc, config cluster.BucketConfig, node string) (nodeCopies, error) {
+	if !a.disaster && !slices.Contains(doc.Servers, node) {
+		return a.Staleness.CopiesLeftOn(ctx, node, config)
+	}
+	if err := a.Creator.LoadAgain(ctx, a.bucket, node); err != nil {
+		return nil, err
+	}
+	return a.Staleness.CopiesOn(ctx, node, a.bucket)
+}
+
+// storedOrBlank returns the bucket's document. If the store lacks it, but the agents have
+// remembered the bucket's settings, it returns a document whose chains are empty.
+func (a *adoption) storedOrBlank(ctx context.Context) (store.BucketDoc, error) {
+	config, err := a.Creator.Stored(ctx, a.bucket)
+	if catalog.IgnoreNotFound(err) != nil {
+		return store.BucketDoc{}, err
+	}
+	doc, err := a.Buckets.Get(ctx, a.bucket)
+	switch {
+	case config.UUID == "" && errors.Is(err, store.ErrNotFound):
+		return doc, fmt.Errorf("bucket %q: %w", a.bucket, cluster.ErrNoPublishedMap)
+	case errors.Is(err, store.ErrNotFound):
+		blank := slices.Repeat(vbmap.Map{vbmap.Chain{}.Aligned(config.Replicas + 1)}, config.VBuckets).Clone()
+		return store.BucketDoc{Name: a.bucket, UUID: config.UUID, VBuckets: config.VBuckets, Replicas: config.Replicas, Map: blank}, nil
+	case config.UUID != "":
+		doc.Replicas = config.Replicas
+	}
+	return doc, err
 }
 
 // withoutReplaced returns the copies on a node, except for active copies whose vbuckets have since

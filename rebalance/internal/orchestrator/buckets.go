@@ -36,6 +36,9 @@ func (c *Control) createBucket(ctx context.Context, config cluster.BucketConfig)
 	if err := c.checkIdle(ctx); err != nil {
 		return cmp.Or(c.Janitor.Standalone.CheckName(ctx, config.Name), err)
 	}
+	if err := c.Creator.CheckUnused(ctx, config.Name); err != nil {
+		return err
+	}
 	var counted int32
 	markUnready := func() { counted = 1; c.unreadyBuckets.Add(1) }
 	markReady := sync.OnceFunc(func() { c.unreadyBuckets.Add(-counted) })
@@ -45,6 +48,10 @@ func (c *Control) createBucket(ctx context.Context, config cluster.BucketConfig)
 		err = c.createEverywhere(ctx, config, markUnready)
 	}
 	if err != nil {
+		return err
+	}
+	c.Mirror.Share(ctx)
+	if err := c.Unknown.Own(ctx, config.Name); err != nil {
 		return err
 	}
 	// An engine that already had a bucket of this name still runs it with the old settings. Such an
@@ -261,6 +268,7 @@ func (c *Control) applyEdit(ctx context.Context, doc store.BucketDoc, edit clust
 	if err != nil {
 		return change, err
 	}
+	c.Mirror.Share(ctx)
 	// If the edit affects the engines, give the map a new revision. A manager that is later started
 	// from an old copy of the store then sees a newer map on the nodes, and doesn't restore the old
 	// setting.
@@ -522,46 +530,6 @@ func (c *Control) logLimits(bucket string, limits []string) {
 	}
 }
 
-// erasure is one flush or deletion.
-type erasure struct {
-	*Control
-	bucket  string
-	deletes bool
-	doc     store.BucketDoc
-}
-
-// Erase deletes the documents of a bucket and, if deletes is set, the bucket itself. Without
-// confirmation, it only returns an error that describes what would be lost.
-func (c *Control) Erase(ctx context.Context, bucket string, deletes, confirmed bool) (change cluster.BucketChange, err error) {
-	e := &erasure{Control: c, bucket: bucket, deletes: deletes}
-	if e.doc, err = e.Buckets.Get(ctx, e.bucket); err != nil {
-		return change, err
-	}
-	documents, uncounted := c.countDocuments(ctx, e.doc)
-	if !confirmed {
-		return change, &cluster.DocumentsLostError{Bucket: e.bucket, Deleted: e.deletes, Documents: documents, Uncounted: uncounted}
-	}
-	if err := e.Exclusively(ctx, e.erase); err != nil {
-		return change, err
-	}
-	// After a flush, the replicas are empty and have no streams, so run the janitor to restore the
-	// streams. Any problems that it can't repair don't fail the flush: the cluster's status reports
-	// them.
-	if !e.deletes {
-		_, err = c.repairChanged(ctx, reasonFlushed, e.bucket)
-		if err != nil && !errors.Is(err, cluster.ErrRebalanceRunning) && !errors.Is(err, cluster.ErrMembersChanging) {
-			return change, err
-		}
-	}
-	change = cluster.BucketChange{Documents: documents}
-	for _, left := range e.Eraser.Left() {
-		if left.Bucket == e.bucket {
-			change.Waiting, change.Serving = lists.Union(change.Waiting, left.Nodes), append(change.Serving, left.Serving...)
-		}
-	}
-	return change, nil
-}
-
 // countDocuments returns the number of documents, and how many vbuckets were not counted because no
 // node answered for them.
 func (c *Control) countDocuments(ctx context.Context, doc store.BucketDoc) (documents uint64, uncounted int) {
@@ -580,70 +548,4 @@ func (c *Control) countDocuments(ctx context.Context, doc store.BucketDoc) (docu
 		}
 	}
 	return documents, uncounted
-}
-
-// erase flushes or deletes the bucket. Nothing else may run meanwhile.
-func (e *erasure) erase(ctx context.Context) error {
-	if err := e.Guard.Pass(ctx, nodes.Erase, e.bucket, ""); err != nil {
-		return err
-	}
-	config, err := e.Creator.Config(ctx, e.bucket)
-	if err != nil {
-		return err
-	}
-	members := settings.NamesOf(e.Members.All()) // any of them may have old copies
-	err = e.Eraser.Begin(ctx, store.Erasure{
-		Bucket: e.bucket, UUID: e.doc.UUID, Deleted: e.deletes, Config: nodes.EngineConfig(config), Nodes: members,
-	})
-	if err != nil {
-		return err
-	}
-	_, err = engineconn.OnNodes(members, "stopping", func(node string) (struct{}, error) { // this also stops all replications
-		err := e.Workers.StopOn(ctx, e.bucket, node)
-		if _, hasAgent := e.Members.AgentOf(node); hasAgent && ctx.Err() == nil {
-			err = nil // the eraser repeats the request, and doesn't touch the node's copies until that succeeds
-		}
-		return struct{}{}, err
-	})
-	if err == nil && e.deletes {
-		err = e.Creator.DropBucket(ctx, e.bucket, e.doc.UUID)
-	}
-	if err != nil {
-		return err
-	}
-	log := e.log.With("bucket", e.bucket)
-	if err := errors.Join(e.Janitor.Repairer.Forget(ctx, e.bucket), e.Buckets.Findings.Forget(ctx, e.doc, e.deletes)); err != nil {
-		log.Warn("losses_not_forgotten", "err", err)
-	}
-	_, failed := engineconn.OnNodes(members, "deleting documents", func(node string) (struct{}, error) {
-		ctx, cancel := context.WithTimeout(ctx, e.Limits.Apply)
-		defer cancel()
-		return struct{}{}, e.Eraser.On(ctx, e.bucket, node)
-	})
-	if failed != nil {
-		log.Warn("nodes_keep_documents", "err", failed)
-	}
-	e.Snapshot.forgetJanitor(e.bucket)
-	if e.deletes {
-		e.Creator.Sweep(ctx)
-		e.Buckets.Changed(e.bucket)
-		log.Info("bucket_deleted")
-		e.Events.Publish(cluster.BucketDeleted{Bucket: e.bucket, At: time.Now()})
-		return nil
-	}
-	log.Info("bucket_flushed")
-	e.Events.Publish(cluster.BucketFlushed{Bucket: e.bucket, At: time.Now()})
-	return errors.Join(e.Eraser.Flushed(ctx, e.bucket, e.mayServe()), e.Workers.Start(ctx, e.bucket, e.doc.Servers))
-}
-
-// mayServe returns the nodes that may be serving the bucket to clients, which are those with active
-// copies in its map. It omits nodes whose engines aren't running, because the pending flush is
-// applied to a restarted engine before it admits clients.
-func (e *erasure) mayServe() (names []string) {
-	for _, n := range e.NodeStatuses() {
-		if n.Problem != cluster.NodeRefused && slices.ContainsFunc(e.doc.Map, func(c vbmap.Chain) bool { return c.Active() == n.Node }) {
-			names = append(names, n.Node)
-		}
-	}
-	return names
 }

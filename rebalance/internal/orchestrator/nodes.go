@@ -330,6 +330,9 @@ func (c *Control) removeNode(ctx context.Context, name string) error {
 	if err := c.checkFindings(ctx, []string{name}); err != nil {
 		return err
 	}
+	if err := c.Unknown.CheckRemoval(ctx, name); err != nil {
+		return err
+	}
 	if node, ok := c.Members.Get(name); ok && c.Guard.Problem(nodes.Leave, "", name) == nil {
 		c.Engines.Release(ctx, node)
 	}

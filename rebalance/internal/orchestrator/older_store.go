@@ -14,10 +14,11 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// A store may be replaced with an older copy of itself while the cluster carries on. Most records
-// are then merely out of date. But some would make the manager repeat work that has long ended, or
-// trust something that is no longer true. This file discards or corrects those records. The comment
-// on each record's type says what happens to it.
+// A store may be replaced with an older copy of itself while the cluster carries on. The agents
+// bring back the records that matter to clients: see package mirror. Most other records are merely
+// out of date. But some would make the manager repeat work that has long ended, or trust something
+// that is no longer true. This file discards or corrects those records. The comment on each
+// record's type says what happens to it.
 //
 // The manager learns that its store may be older in two ways. If the store was restored from a
 // backup, or opened with Supersede, its buckets are marked as unconfirmed, and
@@ -39,9 +40,6 @@ func (c *Control) DoubtRestoredRecords(ctx context.Context) error {
 	for _, bucket := range slices.Sorted(maps.Keys(restored)) {
 		doc, err := c.Buckets.Get(ctx, bucket)
 		if err == nil {
-			err = c.Staleness.DoubtErasures(ctx, bucket)
-		}
-		if err == nil {
 			err = c.doubtRecordsOf(ctx, doc)
 		}
 		if catalog.IgnoreNotFound(err) != nil {
@@ -52,8 +50,7 @@ func (c *Control) DoubtRestoredRecords(ctx context.Context) error {
 }
 
 // doubtRecordsOf makes the manager stop relying on two of a bucket's records, because the store may
-// be an old copy: the state of the replicas, and the history of the maximum TTLs. The caller has to
-// deal with the bucket's pending flushes and deletions.
+// be an old copy: the state of the replicas, and the history of the maximum TTLs.
 func (c *Control) doubtRecordsOf(ctx context.Context, doc store.BucketDoc) error {
 	if err := c.Janitor.Repairer.AfterRestore(ctx, doc); err != nil {
 		return err

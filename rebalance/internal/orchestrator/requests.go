@@ -24,6 +24,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/failover"
 	"github.com/shearpin/shearpin/rebalance/internal/fence"
 	"github.com/shearpin/shearpin/rebalance/internal/janitor"
+	"github.com/shearpin/shearpin/rebalance/internal/mirror"
 	"github.com/shearpin/shearpin/rebalance/internal/nodes"
 	"github.com/shearpin/shearpin/rebalance/internal/planner"
 	"github.com/shearpin/shearpin/rebalance/internal/publish"
@@ -53,6 +54,8 @@ type Parts struct {
 	Durable      *nodes.DurableReplicas
 	Engines      *nodes.Engines
 	Eraser       *erase.Eraser
+	Mirror       *mirror.Service
+	Unknown      *nodes.UnknownBuckets
 	Router       *nodes.Router
 	Retirer      *nodes.Retirer
 	Guard        *nodes.Guard
@@ -189,6 +192,9 @@ func (c *Control) CheckAndStart(ctx context.Context, order rebalancer.Order) (*R
 		}
 	}
 	if err := c.refuseWaiting(ctx, request); err != nil {
+		return nil, err
+	}
+	if err := c.Unknown.CheckRemoval(ctx, request.Remove...); err != nil {
 		return nil, err
 	}
 	if err := c.call(ctx, idleCall{orYielding: true}); err != nil {

@@ -93,6 +93,7 @@ func (c *Control) confirmTTLsOf(ctx context.Context, bucket string) error {
 }
 
 func (e ttlEdit) saveHistory(ctx context.Context, h maxttl.History) error {
+	defer e.Mirror.Share(ctx)
 	return e.Creator.Change(ctx, e.doc.Name, func(stored *nodes.StoredConfig) { stored.TTLHistory = h })
 }
 

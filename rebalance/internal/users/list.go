@@ -19,10 +19,8 @@ import (
 
 // List is the stored document: the accounts by name. Its methods don't modify it.
 //
-// If the store is replaced with an older copy, the accounts in that copy overwrite those on the
-// engines, because the manager can't read the engines' accounts. Users that were added since the
-// copy was made can no longer log in, and removed users and old passwords work again, until an
-// operator repeats those changes.
+// If the store is replaced with an older copy, the agents give it the newest list back: see package
+// mirror.
 type List map[string]account
 
 type account struct {

@@ -1,6 +1,7 @@
 package users
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -16,13 +17,14 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 	"github.com/shearpin/shearpin/rebalance/internal/health"
+	"github.com/shearpin/shearpin/rebalance/internal/mirror"
 	"github.com/shearpin/shearpin/rebalance/internal/remote"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/wire"
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
 // Name is the name of the process, and the key of the list in the store.
-const Name = "users"
+const Name = mirror.UsersKey
 
 // Service changes the list of users, and delivers it to the nodes. If the store has no list at all,
 // Service delivers nothing. Otherwise a manager that starts with an empty store would wipe the
@@ -32,6 +34,8 @@ type Service struct {
 	Members *catalog.Members
 	Agents  *remote.Agents
 	Health  *health.Monitor
+	// Mirror has the agents' copies of the list, which replace an outdated one in the store.
+	Mirror *mirror.Service
 	// Manager is an ID that changes each time the manager starts.
 	Manager string
 	// Delivered is called when an engine has received a new list.
@@ -61,6 +65,8 @@ type delivery struct {
 
 // Load reads the list from the store.
 func (s *Service) Load(ctx context.Context) error {
+	s.editing.Lock()
+	defer s.editing.Unlock()
 	if err := s.Stored.Load(ctx); err != nil || s.Stored.Last() == nil {
 		return err
 	}
@@ -156,7 +162,14 @@ func (s *Service) Remove(ctx context.Context, name string) error {
 // change, such as adding the same user. That call may not have delivered the list yet, and this
 // caller may rely on the nodes having it.
 func (s *Service) change(ctx context.Context, edit func(List) (List, error)) error {
+	if err := s.Mirror.RecallAll(ctx); err != nil {
+		return err
+	}
 	err := s.save(ctx, edit)
+	if err == nil {
+		err = s.Mirror.SettleUsers(ctx)
+		s.Mirror.Share(ctx)
+	}
 	isMade := err == nil || errors.Is(err, cluster.ErrUserExists) || errors.Is(err, cluster.ErrUnknownUser)
 	if latest := s.latest.Load(); isMade && latest != nil {
 		s.deliverAll(ctx)
@@ -258,7 +271,8 @@ func isUnmanaged(err error) bool {
 // could still log in. It sends the list even if the node has had it before, because the engine may
 // have come back with older files.
 func (s *Service) BeforeClients(ctx context.Context, node string) error {
-	if err := s.deliver(ctx, node); err != nil && !isUnmanaged(err) {
+	// A node whose agent disputes the list keeps its own users, which were right when it got them.
+	if err := s.deliver(ctx, node); err != nil && !isUnmanaged(err) && !errors.As(err, new(*mirror.DisputeError)) {
 		return fmt.Errorf("updating its users: %w", err)
 	}
 	return nil
@@ -290,12 +304,16 @@ func (s *Service) deliverAll(ctx context.Context) {
 const deliveryTimeout = 5 * time.Second
 
 func (s *Service) deliver(ctx context.Context, node string) error {
+	unfit := s.Mirror.Recall(ctx, node)
 	latest := s.latest.Load()
 	if latest == nil {
-		return nil
+		return unfit
 	}
 	peer, _ := s.Agents.Peer(node)
 	_, err := workercmd.WithTimeout(ctx, deliveryTimeout, func(ctx context.Context) (any, error) {
+		if err := cmp.Or(unfit, s.Mirror.UsersDispute(node)); err != nil {
+			return nil, err
+		}
 		for { // an agent refuses a list that a newer one has overtaken
 			err := s.Agents.SetUsers(ctx, node, *latest)
 			if err == nil || ctx.Err() != nil || latest == s.latest.Load() {

@@ -3,8 +3,6 @@
 package faults
 
 import (
-	"slices"
-	"strings"
 	"testing"
 	"time"
 
@@ -55,8 +53,7 @@ func withFilledBucket(t *testing.T, f func(w *world)) {
 func TestABucketIsErasedWhileAMachineIsDown(t *testing.T) {
 	t.Parallel()
 	for name, story := range map[string][]string{
-		"off":         {"kill-agent n3", "kill n3", "wait 10s"},
-		"cut off":     {"cut n3", "wait 10s"},
+		"killed":      {"kill n3", "wait 10s"},
 		"failed over": {"cut n3", "wait 10s", "shearpin failover n3"},
 	} {
 		t.Run("flush, "+name, func(t *testing.T) {
@@ -92,41 +89,25 @@ func TestABucketIsErasedWhileAMachineIsDown(t *testing.T) {
 	}
 }
 
-// The agent of n3 missed the order to stop, so it would fill the emptied replicas again from n2.
-func TestFlushedDocumentsDoNotReturnFromANodeThatIsStillUnreachable(t *testing.T) {
-	withFilledBucket(t, func(w *world) {
-		w.tell("drop manager n2", "drop manager n3", "wait 10s")
-		_, err := w.manager.FlushBucket(w.t.Context(), firstBucket, rebalance.DiscardDocuments())
-		require.NoError(w.t, err)
-		w.tell("mend manager n3", "wait 30s", "stop n3", "start n3", "wait 60s")
-		assert.Positive(w.t, w.oldCopiesOn("n2"))
-		assert.Zero(w.t, w.oldCopiesOn("n3"))
-	})
-}
-
-// Both copies of vb 1 are out of the manager's reach, so they go on acknowledging durable writes.
-func TestAFlushReportsTheWritesThatItErasesLater(t *testing.T) {
-	withFilledBucket(t, func(w *world) {
-		at := vbucket{firstBucket, 1}
-		cut := slices.Sorted(slices.Values(w.chainOf(at)))
-		w.tell("cut "+strings.Join(cut, " "), "wait 10s")
-		change, err := w.manager.FlushBucket(w.t.Context(), at.bucket, rebalance.DiscardDocuments())
-		require.NoError(w.t, err)
-		clear(w.ledger.writes)
-		require.True(w.t, w.takesDurableWrite(at))
-		w.tell("stop-manager", "start-manager", "wait 2s")
-		assert.Equal(w.t, cut, change.Serving)
-		assert.Equal(w.t, []rebalance.Erasing{{Bucket: at.bucket, Nodes: cut, Serving: cut}}, w.status().Erasing)
-		assert.Empty(w.t, w.status().Buckets[0].Losses, "nothing is lost yet")
-
-		w.recover()
-		require.NotEmpty(w.t, w.ledger.lost[at])
-		var reported []uint16
-		for _, loss := range w.status().Buckets[0].Losses {
-			reported = append(reported, loss.VBuckets...)
-		}
-		assert.ElementsMatch(w.t, []uint16{1, 3}, reported, "those whose actives were cut off")
-	})
+// Nothing shows that such a node has stopped serving clients.
+func TestABucketIsNotErasedWhileAServerIsSilent(t *testing.T) {
+	t.Parallel()
+	for name, story := range map[string][]string{
+		"off":           {"kill-agent n3", "kill n3"},
+		"cut off":       {"cut n3"},
+		"without agent": {"kill-agent n3"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withFilledBucket(t, func(w *world) {
+				w.tell(story...)
+				_, err := w.manager.FlushBucket(w.t.Context(), firstBucket, rebalance.DiscardDocuments())
+				require.ErrorIs(w.t, err, rebalance.ErrMayBeServing)
+				_, err = w.manager.DeleteBucket(w.t.Context(), firstBucket, rebalance.DiscardDocuments())
+				require.ErrorIs(w.t, err, rebalance.ErrMayBeServing)
+				assert.Equal(w.t, 2, w.oldCopiesOn("n0"))
+			})
+		})
+	}
 }
 
 func TestAFlushReportsNoLossOnAnEngineThatWasNotRunning(t *testing.T) {
@@ -135,7 +116,6 @@ func TestAFlushReportsNoLossOnAnEngineThatWasNotRunning(t *testing.T) {
 		change, err := w.manager.FlushBucket(w.t.Context(), firstBucket, rebalance.DiscardDocuments())
 		require.NoError(w.t, err)
 		assert.Equal(w.t, []string{"n3"}, change.Waiting)
-		assert.Empty(w.t, change.Serving)
 		clear(w.ledger.writes)
 		w.recover()
 		assert.Empty(w.t, w.status().Buckets[0].Losses)

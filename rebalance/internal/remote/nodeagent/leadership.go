@@ -1,6 +1,7 @@
 package nodeagent
 
 import (
+	"cmp"
 	"errors"
 	"slices"
 	"strings"
@@ -22,6 +23,10 @@ type leader struct {
 	// One entry wouldn't be enough, because a recovery can change the cluster's UUID several times
 	// in a row.
 	Left string `json:"left,omitempty"`
+	// MirroredSince is the token of the agent's copy of the store's records: see mirror.File. It is
+	// the ID of the first of an unbroken series of managers that have kept that copy up to date.
+	// Any other manager ends the series, and so does an older agent, which drops this field.
+	MirroredSince string `json:"mirrored_since,omitempty"`
 }
 
 // maxLeft is how many former clusters the agent remembers in [leader].Left. The list must fit in
@@ -60,7 +65,10 @@ var errNoSender = errors.New("the request does not say which cluster and manager
 
 // hello returns the new leader and the protocol to use, or why the manager is refused.
 func (l *leadership) hello(r *wire.Request, h *wire.Hello) (next leader, protocol int, err error) {
-	next = leader{r.Cluster, r.Term, r.Manager, l.Left}
+	next = leader{Cluster: r.Cluster, Term: r.Term, Manager: r.Manager, Left: l.Left}
+	if slices.Contains(h.Features, wire.MirrorRequest) {
+		next.MirroredSince = cmp.Or(l.MirroredSince, r.Manager)
+	}
 	changesSides := slices.Contains(h.Former, l.Cluster)
 	switch {
 	case r.Cluster == "" || r.Manager == "":

@@ -227,7 +227,9 @@ func (s *server) handlers() map[string]engine.Handler {
 			s.Workers.ExpectFrom(bucket, s.Node, e.Producers)
 			return nil, nil
 		}),
-		wire.LeaveRequest: change(s.leave),
+		wire.LeaveRequest:  change(s.leave),
+		wire.RecallRequest: query(s.recall),
+		wire.MirrorRequest: change(s.updateMirror),
 		wire.RecordsRequest: query(func(ctx context.Context, _ string, asked wire.Records) (any, error) {
 			records := []wire.Record{}
 			for _, r := range s.Workers.Records(ctx, !asked.Brief) {
@@ -303,6 +305,9 @@ func (s *server) leave(ctx context.Context, _ string, _ struct{}) (any, error) {
 		return nil, err
 	}
 	s.Fence.arm(wire.Arm{})
+	if err := s.mirror.Clear(); err != nil { // the copy is void anyway, but has the users' password hashes
+		s.Log.Warn("records_not_removed", "err", err)
+	}
 	// Before a node stops, it asks the manager to move its actives away. Record that the node has
 	// left the cluster, so that this request succeeds at once. A failure here is not serious: the
 	// request then waits for a manager until it times out.

@@ -17,6 +17,7 @@ import (
 	"github.com/shearpin/shearpin/dcp"
 	"github.com/shearpin/shearpin/rebalance/internal/bucketworker"
 	"github.com/shearpin/shearpin/rebalance/internal/handover"
+	"github.com/shearpin/shearpin/rebalance/internal/mirror"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/engine"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/wire"
 	"github.com/shearpin/shearpin/rebalance/internal/util/errdata"
@@ -70,6 +71,7 @@ type server struct {
 	// since then: see [server.clockMS].
 	started     time.Time
 	file        *stateFile
+	mirror      *mirror.File
 	events      *eventLog
 	unsubscribe []func()
 	// encodings caches encoded answers, which saves work while buckets are idle.
@@ -124,6 +126,7 @@ func newServer(o serverOptions) (*server, error) {
 			node: o.Node, instance: rand.Text(), leader: file.slot.leader, lastSessionEnd: o.Clock.Now(), lastHeartbeat: o.Clock.Now(),
 		},
 	}
+	s.openMirror()
 	s.requests = s.handlers()
 	s.ctx, s.close = context.WithCancelCause(context.Background())
 	s.sessionCtx, s.endSession = context.WithCancelCause(s.ctx)

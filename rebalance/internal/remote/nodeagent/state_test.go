@@ -13,7 +13,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/remote/wire"
 )
 
-func leaderOf(revision uint64) leader { return leader{"c", wire.Term{Revision: revision}, "m1", ""} }
+func leaderOf(revision uint64) leader {
+	return leader{"c", wire.Term{Revision: revision}, "m1", "", ""}
+}
 
 func opened(t *testing.T, path string) *stateFile {
 	t.Helper()

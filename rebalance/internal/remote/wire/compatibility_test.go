@@ -26,6 +26,7 @@ var requests = map[string][]any{
 	StartRequest: {Start{}, Started{}}, EndRequest: {End{}, Ended{}},
 	RecordsRequest: {Records{}, Record{}}, CountRequest: {Count{}}, NodeRequest: {NodeChange{}},
 	ExchangeRequest: {Order{}}, TreeRequest: {End{}, Branch{}},
+	RecallRequest: {End{}, Mirror{}}, MirrorRequest: {Mirror{}},
 	ArmRequest: {Arm{}}, LiftRequest: {Lift{}},
 	ExpectRequest: {Expect{}}, DemoteRequest: {Demote{}, Demoted{}}, LeaveRequest: {},
 	ProbeRequest: {Probe{}, Probed{}}, UsersRequest: {Users{}, UsersSet{}}, LogRequest: {Log{}, LogTail{}},

@@ -142,6 +142,8 @@ const (
 	StallsRequest    = "stalls"    // backlog.Stalls
 	ArmRequest       = "arm"       // Arm
 	LiftRequest      = "lift"      // Lift
+	RecallRequest    = "recall"    // none, Mirror
+	MirrorRequest    = "mirror"    // Mirror
 	LeaveRequest     = "leave"     // none; the agent ends all replications and leaves the cluster
 )
 
@@ -160,6 +162,7 @@ const EphemeralFeature = "ephemeral"
 var Features = []string{
 	ExchangeRequest, TreeRequest, ProbeRequest, UsersRequest, LogRequest,
 	SaveRequest, AttachmentsFeature, MaxValueFeature, EphemeralFeature, HandoverRequest, ArmRequest, StallsRequest,
+	RecallRequest, MirrorRequest,
 }
 
 // Log asks for the end of the engine's log, up to a size in bytes.

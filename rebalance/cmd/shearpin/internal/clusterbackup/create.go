@@ -15,6 +15,7 @@ import (
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/rebalance/client"
 	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/advice"
 	"github.com/shearpin/shearpin/rebalance/internal/backup"
 	defaults "github.com/shearpin/shearpin/rebalance/internal/settings"
 	"github.com/shearpin/shearpin/rebalance/internal/users"
@@ -40,6 +41,9 @@ func (j *Job) Create(ctx context.Context, config string, when backup.Schedule) (
 	if answered {
 		for _, b := range s.Buckets {
 			names = append(names, b.Name)
+		}
+		for _, b := range s.unknown {
+			err = errors.Join(err, fmt.Errorf("the backup is incomplete: %s", advice.UnknownBucket(b.Name, b.Nodes)))
 		}
 	} else {
 		names, err = j.bucketsOnNodes(ctx)
@@ -204,7 +208,7 @@ func (j *Job) fetchSettings(ctx context.Context) (s *settings, storeBackup []byt
 // settingsIn extracts the cluster's identity and each bucket's settings from the manager's status,
 // for saving in a backup.
 func settingsIn(status client.Status) *settings {
-	s := &settings{Cluster: status.Cluster, Saved: time.Now().UTC()}
+	s := &settings{Cluster: status.Cluster, Saved: time.Now().UTC(), unknown: status.UnknownBuckets}
 	for _, b := range status.Buckets {
 		if b.Kind == cluster.Persistent { // the default, which a manager of release 0.6 would refuse as an unknown field
 			b.Kind = ""

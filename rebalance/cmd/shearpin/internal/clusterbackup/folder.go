@@ -53,6 +53,9 @@ type settings struct {
 	Users        json.RawMessage              `json:"users,omitempty"`
 	AutoFailover cluster.AutoFailoverSettings `json:"auto_failover"`
 	Throttle     cluster.Throttle             `json:"throttle"`
+
+	// unknown lists the buckets that the nodes have and the manager doesn't know. It isn't saved.
+	unknown []cluster.UnknownBucket
 }
 
 type bucket struct {

@@ -72,6 +72,7 @@ func (c *Console) Status(whole client.Status) {
 	c.findings(trouble.Restoring(s.Restoring))
 	c.findings(trouble.Backups(s.Buckets, time.Now()))
 	c.findings(trouble.Comparisons(s.Buckets))
+	c.findings(trouble.UnknownBuckets(s))
 	c.findings(trouble.Erasing(s))
 	c.findings(trouble.Saved(s.Saved))
 	c.Deleted(s.Deleted)

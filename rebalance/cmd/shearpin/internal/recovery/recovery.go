@@ -184,11 +184,30 @@ func fill(ctx context.Context, fresh, old store.Store) error {
 	return nil
 }
 
-func failOver(ctx context.Context, cluster *rebalance.Cluster, buckets, lost []string) error {
+// adopt adopts the given buckets, and then those that only the survivors' agents remember.
+func adopt(ctx context.Context, cluster *rebalance.Cluster, buckets, lost []string) error {
+	options := []rebalance.AdoptOption{rebalance.AdoptWithout(lost...), rebalance.AdoptAfterDisaster()}
 	for _, bucket := range buckets {
-		if err := cluster.Adopt(ctx, bucket, rebalance.AdoptWithout(lost...), rebalance.AdoptAfterDisaster()); err != nil {
+		// The agents may know that a bucket has been deleted since the store's backup.
+		if err := cluster.Adopt(ctx, bucket, options...); err != nil && !errors.Is(err, rebalance.ErrNoPublishedMap) {
 			return err
 		}
+	}
+	status, err := cluster.Status(ctx)
+	if err != nil {
+		return err
+	}
+	for _, bucket := range status.UnknownBuckets {
+		if err := cluster.Adopt(ctx, bucket.Name, options...); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func failOver(ctx context.Context, cluster *rebalance.Cluster, buckets, lost []string) error {
+	if err := adopt(ctx, cluster, buckets, lost); err != nil {
+		return err
 	}
 	for _, node := range lists.Exclude(settings.NamesOf(cluster.Nodes()), lost...) {
 		if err := cluster.AddBack(ctx, node); err != nil { // a survivor that was failed over may have the last copies

@@ -144,6 +144,7 @@ func (m *Manager) routes() []route {
 		change("DELETE", "/buckets/{name}/collections", long, withBody(m.deleteCollection)),
 		change("DELETE", "/buckets/{name}/losses", quick, withoutBody(m.acknowledgeLosses)),
 		change("POST", "/buckets/{name}/adopt", long, withBody(m.adopt)),
+		change("POST", "/buckets/{name}/ignore", quick, withoutBody(m.ignoreBucket)),
 		change("POST", "/buckets/{name}/promote", long, withBody(m.promote)),
 		change("POST", "/buckets/{name}/promote-kept", long, withBody(m.promoteKept)),
 		create("/buckets/{name}/keep-copy", quick, withBody(m.keepCopy)),

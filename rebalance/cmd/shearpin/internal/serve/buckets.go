@@ -111,6 +111,10 @@ func Adopt(ctx context.Context, cluster *rebalance.Cluster, bucket string, witho
 	return status.Buckets[i], nil
 }
 
+func (m *Manager) ignoreBucket(ctx context.Context, r *http.Request) (struct{}, error) {
+	return struct{}{}, m.cluster.IgnoreBucket(ctx, r.PathValue("name"))
+}
+
 // promote makes the requested copy of a vbucket the active.
 func (m *Manager) promote(ctx context.Context, r *http.Request, in client.Promotion) (client.Promotion, error) {
 	return in, m.cluster.Promote(ctx, r.PathValue("name"), in.VB, in.Node)

@@ -11,6 +11,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/web"
 	"github.com/shearpin/shearpin/rebalance/internal/collections"
+	"github.com/shearpin/shearpin/rebalance/internal/mirror"
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
@@ -28,6 +29,7 @@ var kinds = []struct {
 	{matches(rebalance.ErrNotRunning), http.StatusConflict, client.CodeNotRunning},
 	{matches(rebalance.ErrNoNodesLeft), http.StatusConflict, client.CodeNoNodesLeft},
 	{as[*rebalance.UnsafeFailover], http.StatusConflict, client.CodeUnsafe},
+	{matches(rebalance.ErrMayBeServing), http.StatusConflict, client.CodeUnsafe},
 	{as[*rebalance.StillServing], http.StatusConflict, client.CodeUnsafe},
 	{as[*collections.Conflict], http.StatusConflict, client.CodeUnsafe},
 	{matches(rebalance.ErrUnknownNode), http.StatusNotFound, client.CodeUnknownNode},
@@ -48,6 +50,7 @@ var kinds = []struct {
 	{as[*rebalance.StoreOlderError], http.StatusConflict, client.CodeStoreOlder},
 	{as[*rebalance.ExchangedNodesError], http.StatusConflict, client.CodeOtherEngine},
 	{as[*rebalance.StoreUnconfirmedError], http.StatusConflict, client.CodeStoreOlder},
+	{as[*mirror.DisputeError], http.StatusConflict, client.CodeStoreOlder},
 	{as[*rebalance.AdoptIncompleteError], http.StatusConflict, client.CodeStoreOlder},
 	{matches(rebalance.ErrNoPublishedMap), http.StatusNotFound, client.CodeNotFound},
 	{as[*rebalance.NodeTakenError], http.StatusConflict, client.CodeNodeTaken},

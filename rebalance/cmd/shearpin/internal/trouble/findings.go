@@ -188,13 +188,12 @@ func heldFindings(b cluster.BucketStatus) (found []Finding) {
 	return found
 }
 
-// Erasing reports the nodes that still hold documents of a flushed or deleted bucket, or may do so
-// because the flush or deletion was cancelled.
+// Erasing reports the nodes that still hold documents of a flushed or deleted bucket.
 func Erasing(s cluster.Status) (found []Finding) {
 	for _, e := range s.Erasing {
 		outlook := "they will be deleted when the node returns"
 		if slices.ContainsFunc(s.Buckets, func(b cluster.BucketStatus) bool { return b.Name == e.Bucket && b.Hold != "" }) {
-			outlook = "the bucket is held, so they are only deleted if the nodes confirm that the store is up to date"
+			outlook = "the bucket is held, so they are only deleted once the hold has ended"
 		}
 		nodes := strings.Join(e.Nodes, ", ")
 		found = append(found, findingf(Note, "%s: %s still has %s; %s", e.Bucket, nodes, unerased(e.Deleted), outlook))
@@ -202,10 +201,13 @@ func Erasing(s cluster.Status) (found []Finding) {
 			found = append(found, findingf(Warning, "%s: %s", e.Bucket, Unflushed(e.Serving)))
 		}
 	}
-	for _, e := range s.CancelledErasures {
-		found = append(found, findingf(Note,
-			"%s: %s may still have %s, and the manager won't delete them. It gave up at %s, because its store may have been outdated",
-			e.Bucket, advice.And(e.Nodes), unerased(e.Deleted), Stamp(e.At)))
+	return found
+}
+
+// UnknownBuckets reports the buckets that the nodes have and the store lacks.
+func UnknownBuckets(s cluster.Status) (found []Finding) {
+	for _, b := range s.UnknownBuckets {
+		found = append(found, findingf(Warning, "%s", advice.UnknownBucket(b.Name, b.Nodes)))
 	}
 	return found
 }

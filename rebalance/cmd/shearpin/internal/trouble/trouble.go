@@ -158,6 +158,7 @@ func Of(s client.Status, broken []cluster.ReplicationRecord) Report {
 	r.add(slices.DeleteFunc(Backups(s.Buckets, time.Now()), func(f Finding) bool { return f.Level == Note })...)
 	r.add(slices.DeleteFunc(Comparisons(s.Buckets), func(f Finding) bool { return f.Level == Note })...)
 	r.add(UsersBehind(s.UsersBehind)...)
+	r.add(UnknownBuckets(s.Status)...)
 	r.add(Erasing(s.Status)...)
 	r.add(Managers(s.Managers)...)
 	r.advise(ManagerAdvice(s.Managers, s.Members)...)

@@ -1,0 +1,167 @@
+package orchestrator
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"syscall"
+	"time"
+
+	"github.com/shearpin/shearpin/dcp/kv"
+	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/advice"
+	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
+	"github.com/shearpin/shearpin/rebalance/internal/nodes"
+	"github.com/shearpin/shearpin/rebalance/internal/settings"
+	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
+	"github.com/shearpin/shearpin/rebalance/store"
+)
+
+// A flush or deletion only begins if every node that may be serving the bucket answers. Such a node
+// would otherwise go on serving the old documents, and take new ones that have to be erased with
+// them later. The other nodes serve no clients until they have erased their copies, so they can do
+// that when they return.
+
+// erasure is one flush or deletion.
+type erasure struct {
+	*Control
+	bucket  string
+	deletes bool
+	doc     store.BucketDoc
+}
+
+// Erase deletes the documents of a bucket and, if deletes is set, the bucket itself. Without
+// confirmation, it only returns an error that describes what would be lost.
+func (c *Control) Erase(ctx context.Context, bucket string, deletes, confirmed bool) (change cluster.BucketChange, err error) {
+	e := &erasure{Control: c, bucket: bucket, deletes: deletes}
+	if e.doc, err = e.Buckets.Get(ctx, e.bucket); err != nil {
+		return change, err
+	}
+	documents, uncounted := c.countDocuments(ctx, e.doc)
+	if !confirmed {
+		return change, &cluster.DocumentsLostError{Bucket: e.bucket, Deleted: e.deletes, Documents: documents, Uncounted: uncounted}
+	}
+	if err := e.Exclusively(ctx, e.erase); err != nil {
+		return change, err
+	}
+	// After a flush, the replicas are empty and have no streams, so run the janitor to restore the
+	// streams. Any problems that it can't repair don't fail the flush: the cluster's status reports
+	// them.
+	if !e.deletes {
+		_, err = c.repairChanged(ctx, reasonFlushed, e.bucket)
+		if err != nil && !errors.Is(err, cluster.ErrRebalanceRunning) && !errors.Is(err, cluster.ErrMembersChanging) {
+			return change, err
+		}
+	}
+	change = cluster.BucketChange{Documents: documents}
+	for _, left := range e.Eraser.Left() {
+		if left.Bucket == e.bucket {
+			change.Waiting = lists.Union(change.Waiting, left.Nodes)
+		}
+	}
+	return change, nil
+}
+
+// begin stores the erasure, unless it has to be refused. It returns the nodes that may be serving
+// the bucket.
+func (e *erasure) begin(ctx context.Context, members []string) (serving []string, err error) {
+	if err := e.Guard.Pass(ctx, nodes.Erase, e.bucket, ""); err != nil {
+		return nil, err
+	}
+	if e.doc, err = e.Buckets.Get(ctx, e.bucket); err != nil { // a failover may have changed the map meanwhile
+		return nil, err
+	}
+	config, err := e.Creator.Config(ctx, e.bucket)
+	if err != nil {
+		return nil, err
+	}
+	inMap := lists.Union(e.doc.Map.Nodes(), e.doc.Target.Nodes())
+	branches, silent := e.Eraser.Survey(ctx, e.bucket, members)
+	serving = lists.Keep(inMap, func(node string) bool { return !e.hasExited(node, silent[node]) })
+	if missing := lists.Intersect(slices.Sorted(maps.Keys(silent)), serving); len(missing) > 0 {
+		return nil, fmt.Errorf("nothing was deleted, because %s %w %q (%s). %s",
+			advice.And(missing), cluster.ErrMayBeServing, e.bucket, silent[missing[0]].Error(), advice.SilentServers(missing))
+	}
+	return serving, e.Eraser.Begin(ctx, store.Erasure{
+		Bucket: e.bucket, UUID: e.doc.UUID, Deleted: e.deletes, Config: nodes.EngineConfig(config), Nodes: members,
+		Branches: branches, Outside: lists.Exclude(members, inMap...), Exited: lists.Exclude(inMap, serving...),
+	})
+}
+
+// hasExited reports whether a node's engine has refused connections, given the error of a request
+// to it. Even if the engine has started again, it serves no clients until the manager admits them.
+// If it has never stopped, the eraser finds that out later: see [store.Erasure].Exited.
+func (e *erasure) hasExited(node string, err error) bool {
+	if refused, ok := errors.AsType[*kv.ConnectError](err); ok && errors.Is(refused, syscall.ECONNREFUSED) {
+		return true
+	}
+	return err != nil && e.Planner.Health.Node(node).WasRefused
+}
+
+// erase flushes or deletes the bucket. Nothing else may run meanwhile.
+func (e *erasure) erase(ctx context.Context) error {
+	members := settings.NamesOf(e.Members.All()) // any of them may have old copies
+	serving, err := e.begin(ctx, members)
+	if err != nil {
+		return err
+	}
+	_, err = engineconn.OnNodes(members, "stopping", func(node string) (struct{}, error) { // this also stops all replications
+		err := e.Workers.StopOn(ctx, e.bucket, node)
+		if _, hasAgent := e.Members.AgentOf(node); hasAgent && ctx.Err() == nil {
+			err = nil // the eraser repeats the request, and doesn't touch the node's copies until that succeeds
+		}
+		return struct{}{}, err
+	})
+	if err == nil && e.deletes {
+		err = e.Creator.DropBucket(ctx, e.bucket, e.doc.UUID)
+	}
+	if err != nil {
+		return err
+	}
+	log := e.log.With("bucket", e.bucket)
+	if err := errors.Join(e.Janitor.Repairer.Forget(ctx, e.bucket), e.Buckets.Findings.Forget(ctx, e.doc, e.deletes)); err != nil {
+		log.Warn("losses_not_forgotten", "err", err)
+	}
+	e.Mirror.Share(ctx)
+	failed := e.eraseOn(ctx, members)
+	failed = e.eraseOn(ctx, e.stillServing(serving, failed))
+	var unfinished error
+	if missed := e.stillServing(serving, failed); len(missed) > 0 {
+		unfinished = errors.Join(fmt.Errorf("the other nodes have deleted their documents, but %s %w %q (%s). %s",
+			advice.And(missed), cluster.ErrMayBeServing, e.bucket, failed[missed[0]].Error(), advice.SilentServers(missed),
+		), e.Eraser.Protect(ctx, e.bucket, missed))
+	}
+	e.Snapshot.forgetJanitor(e.bucket)
+	if e.deletes {
+		e.Creator.Sweep(ctx)
+		e.Buckets.Changed(e.bucket)
+		log.Info("bucket_deleted")
+		e.Events.Publish(cluster.BucketDeleted{Bucket: e.bucket, At: time.Now()})
+		return unfinished
+	}
+	if unfinished == nil {
+		log.Info("bucket_flushed")
+		e.Events.Publish(cluster.BucketFlushed{Bucket: e.bucket, At: time.Now()})
+	}
+	return errors.Join(unfinished, e.Workers.Start(ctx, e.bucket, e.doc.Servers))
+}
+
+// eraseOn makes one attempt on each of the nodes, and returns those on which it has failed.
+func (e *erasure) eraseOn(ctx context.Context, names []string) engineconn.Failed {
+	_, failed := engineconn.Each(names, func(node string) (struct{}, error) {
+		ctx, cancel := context.WithTimeout(ctx, e.Limits.Apply)
+		defer cancel()
+		return struct{}{}, e.Eraser.On(ctx, e.bucket, node)
+	})
+	if failed != nil {
+		e.log.With("bucket", e.bucket).Warn("nodes_keep_documents", "err", engineconn.NodesError("deleting documents", failed))
+	}
+	return failed
+}
+
+// stillServing returns those of the serving nodes that have failed, and whose engines may run.
+func (e *erasure) stillServing(serving []string, failed engineconn.Failed) []string {
+	return lists.Keep(serving, func(node string) bool { return failed[node] != nil && !e.hasExited(node, failed[node]) })
+}
