@@ -289,3 +289,57 @@ func TestClientsSeeNothingGoBackWithTheStore(t *testing.T) {
 		})
 	}
 }
+
+// Only the agent of n2 has the changes that the store has lost, and it is down while the operator
+// makes others.
+func TestRecordsThatCannotBeOrderedAreKeptUntilAnOperatorDecides(t *testing.T) {
+	long.Only(t)
+	clustertest.InVirtualTime(t, func(t *testing.T) {
+		h := newHistory(t, 0)
+		compact := func(threshold int) {
+			edit := rebalance.BucketEdit{Compaction: &cluster.BucketCompaction{Threshold: threshold}}
+			_, err := h.Cluster.EditBucket(h.Ctx, "orders", edit)
+			require.NoError(t, err)
+		}
+		leaveOnly := func(up ...string) {
+			for _, node := range machines {
+				require.NoError(t, h.agents[node].Close(h.Ctx))
+			}
+			for _, node := range up {
+				h.startAgent(t, h.Node(node))
+			}
+			actortest.Elapse(10 * time.Second)
+		}
+		h.toggleUser("shop")
+		h.copyNow()
+		leaveOnly("n2")
+		h.toggleUser("lost")
+		compact(40)
+
+		require.NoError(t, h.Cluster.Close(h.Ctx))
+		leaveOnly("n0", "n1")
+		h.config.Store, h.config.Supersede = openDisk(t, h.disk.copy), true
+		h.Cluster = clustertest.Open(t, h.config)
+		actortest.Elapse(10 * time.Second)
+		h.adoptWithoutN2("orders")
+		h.users = []string{"shop"}
+		h.toggleUser("later")
+		compact(60)
+
+		leaveOnly(machines...)
+		status, err := h.Cluster.Status(h.Ctx)
+		require.NoError(t, err)
+		assert.Contains(t, status.Buckets[0].Hold, "the agent of n2")
+		assert.Contains(t, status.UsersBehind["n2"], "shearpin users list")
+		h.mu.Lock()
+		assert.Equal(t, []string{"lost", "shop"}, h.engineUsers["n2"])
+		h.mu.Unlock()
+		_, err = h.Cluster.FlushBucket(h.Ctx, "orders", rebalance.DiscardDocuments())
+		require.ErrorContains(t, err, "shearpin buckets adopt orders")
+
+		require.NoError(t, h.Cluster.Adopt(h.Ctx, "orders"))
+		h.toggleUser("shop")
+		h.awaitHealthy()
+		h.check()
+	})
+}

@@ -352,14 +352,18 @@ func (s *Service) BucketDispute(bucket string) error {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	for _, node := range slices.Sorted(maps.Keys(s.holders)) {
-		for key := range s.holders[node].disputed {
+	var nodes []string
+	for node, h := range s.holders {
+		for key := range h.disputed {
 			if concerns(key, bucket) {
-				return &DisputeError{Node: node, Bucket: bucket}
+				nodes = append(nodes, node)
 			}
 		}
 	}
-	return nil
+	if len(nodes) == 0 {
+		return nil
+	}
+	return &DisputeError{Node: slices.Min(nodes), Bucket: bucket}
 }
 
 // UsersDispute returns a *[DisputeError] if a node's agent disputes the list of users.

@@ -15,6 +15,7 @@ import (
 
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/dcp/mcbp"
+	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 	"github.com/shearpin/shearpin/test/memnet"
 )
@@ -61,9 +62,12 @@ func (w *world) chainOf(at vbucket) vbmap.Chain {
 	return doc.Map[at.vb]
 }
 
+// serversOf returns nil for a bucket that has been deleted.
 func (w *world) serversOf(bucket string) []string {
 	doc, err := w.published.Load().Get(context.Background(), bucket)
-	assert.NoError(w.t, err)
+	if !errors.Is(err, store.ErrNotFound) {
+		assert.NoError(w.t, err)
+	}
 	return doc.Servers
 }
 
