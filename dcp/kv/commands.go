@@ -1,6 +1,7 @@
 package kv
 
 import (
+	"bytes"
 	"context"
 	"encoding/binary"
 	"encoding/json"
@@ -360,6 +361,9 @@ type FailoverEntry = mcbp.FailoverEntry
 // FailoverLog returns a vbucket's failover log, newest entry first.
 func (c *Client) FailoverLog(ctx context.Context, vb uint16) ([]FailoverEntry, error) {
 	f, err := c.request(ctx, &mcbp.Packet{Opcode: mcbp.OpGetFailoverLog, VBucket: vb})
+	if errors.Is(err, mcbp.StatusNoAccess) { // the command needs the privilege Read
+		return c.failoverLogFromStats(ctx, vb)
+	}
 	if err != nil {
 		return nil, err
 	}
@@ -368,6 +372,20 @@ func (c *Client) FailoverLog(ctx context.Context, vb uint16) ([]FailoverEntry, e
 		return nil, &ProtocolError{Answer: f.String(), Why: err.Error()}
 	}
 	return log, nil
+}
+
+func (c *Client) failoverLogFromStats(ctx context.Context, vb uint16) (log []FailoverEntry, err error) {
+	numbers := map[string]uint64{}
+	err = c.vbStats(ctx, fmt.Sprint("failovers ", vb), vb, func(_ uint16, name, value string) (err error) {
+		if strings.HasSuffix(name, ":id") || strings.HasSuffix(name, ":seq") {
+			numbers[name], err = strconv.ParseUint(value, 10, 64)
+		}
+		return err
+	})
+	for i := range len(numbers) / 2 {
+		log = append(log, FailoverEntry{UUID: numbers[fmt.Sprint(i, ":id")], Seqno: numbers[fmt.Sprint(i, ":seq")]})
+	}
+	return log, err
 }
 
 // AllVBSeqnos returns the high seqno of every active, replica or pending vbucket of the node. It
@@ -515,6 +533,27 @@ func ParseManifest(text []byte) (m Manifest, err error) {
 // mcbp.StatusManifestAhead.
 func (c *Client) SetManifest(ctx context.Context, m Manifest) error {
 	_, err := c.request(ctx, &mcbp.Packet{Opcode: mcbp.OpSetManifest, Value: m.Text})
+	if err != nil || !bytes.Contains(m.Text, []byte(`"`+systemScope+`"`)) {
+		return err
+	}
+	_, err = c.request(ctx, &mcbp.Packet{Opcode: mcbp.OpGetScopeID, Value: []byte(systemScope)})
+	return lacksSystemScope(err)
+}
+
+// systemScope is the scope whose collections an engine silently leaves out of a stream if the user
+// lacks the privilege SystemCollectionLookup. No request shows that the privilege is missing until
+// the bucket has this scope.
+const systemScope = "_system"
+
+// lacksSystemScope takes the result of asking for the ID of [systemScope]. It ignores any refusal
+// except that for a missing privilege.
+func lacksSystemScope(err error) error {
+	switch {
+	case errors.Is(err, mcbp.StatusNoAccess):
+		return &StatusError{Op: mcbp.OpGetScopeID, Status: mcbp.StatusNoAccess, Privilege: "SystemCollectionLookup"}
+	case errors.As(err, new(*StatusError)):
+		return nil
+	}
 	return err
 }
 

@@ -303,7 +303,8 @@ type DCPOpen struct {
 	OnlyKeys bool
 	// RequireTraffic makes opening the connection fail with mcbp.StatusTemporaryFailure if the
 	// bucket doesn't accept client traffic yet. The user needs the SimpleStats privilege for this
-	// check.
+	// check. With the role Producer, opening also fails if the node would leave the scope _system
+	// out of its streams, for lack of the privilege SystemCollectionLookup.
 	RequireTraffic bool
 }
 
@@ -402,7 +403,11 @@ func (h *handshake) checkBucket(open DCPOpen) error {
 	if err == nil && !slices.Contains([]string{"", "false", "0"}, degraded) {
 		return errNoTraffic
 	}
-	return err
+	if err != nil || open.Role != Producer {
+		return err
+	}
+	_, err = h.roundTrip(&mcbp.Packet{Opcode: mcbp.OpGetScopeID, Value: []byte(systemScope)})
+	return lacksSystemScope(err)
 }
 
 // stat returns one statistic of a group, or "".

@@ -85,7 +85,7 @@ type Config struct {
 	Store store.Store
 	// DivergedFolder is where the manager backs up data before it deletes a diverged copy, that is,
 	// a copy of a vbucket with changes that no other copy has. If DivergedFolder is empty, the
-	// manager doesn't back those changes up.
+	// manager keeps such a copy until a caller consents to discarding it.
 	//
 	// It only applies to nodes without an agent. An agent saves its node's changes itself, next to
 	// its own state file.

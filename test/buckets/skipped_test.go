@@ -3,6 +3,8 @@
 package buckets
 
 import (
+	"bytes"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -11,19 +13,28 @@ import (
 
 	"github.com/shearpin/shearpin/actors/actortest"
 	"github.com/shearpin/shearpin/dcp/kvnode"
+	"github.com/shearpin/shearpin/dcp/kvnode/fault"
+	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/test/support/clustertest"
 )
 
 // newSkipped returns a cluster of old engines in which the active of vb can't read the document
-// "lost". Its last replica was built before anybody knew that, and so lacks the document.
+// "lost". Its last replica lacks the document, because a release that didn't check has built it.
 func newSkipped(t *testing.T, replicas int) (d *damaged, active, lacking string) {
-	d = newUnreadable(t, kvnode.Version72, replicas-1, 0)
-	_, err := d.Cluster.EditBucket(d.Ctx, "orders", rebalance.BucketEdit{Replicas: &replicas})
+	d = newUnreadable(t, kvnode.Version72, replicas-1)
+	var hasSkipped atomic.Bool
+	_, err := d.faults.Add(fault.Rule{Do: fault.Drop{}, Match: fault.Match{
+		Direction: fault.Sent, Opcodes: []mcbp.Opcode{mcbp.OpDCPMutation},
+		Where: func(f mcbp.Frame) bool { return bytes.HasSuffix(f.Key(), []byte("lost")) && !hasSkipped.Swap(true) },
+	}})
+	require.NoError(t, err)
+	_, err = d.Cluster.EditBucket(d.Ctx, "orders", rebalance.BucketEdit{Replicas: &replicas})
 	require.NoError(t, err)
 	before := d.Map()[d.vb]
 	require.NoError(t, d.rebalance())
 	require.Equal(t, before, d.Map()[d.vb][:replicas])
+	clustertest.MakeUnreadable(t, d.faults, before.Active(), "lost", true)
 	actortest.Elapse(2 * time.Second)
 	return d, d.Map()[d.vb][0], d.Map()[d.vb][replicas]
 }

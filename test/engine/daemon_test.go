@@ -29,13 +29,14 @@ func without(privilege string) string { return "@without" + privilege }
 
 func moreUsers() map[string]daemon.Privileges {
 	users := map[string]daemon.Privileges{}
-	for _, lacked := range []string{"NodeSupervisor", "SimpleStats", "DcpConsumer", "DcpProducer", "DcpStream"} {
+	for _, lacked := range []string{"NodeSupervisor", "SimpleStats", "DcpConsumer", "DcpProducer", "DcpStream", "SystemCollectionLookup"} {
 		others := func(all ...string) []string {
 			return slices.DeleteFunc(all, func(p string) bool { return p == lacked })
 		}
 		users[without(lacked)] = daemon.Privileges{
-			Node:    others("Administrator", "Stats", "SystemSettings", "Unthrottled", "NodeSupervisor"),
-			Buckets: others("Read", "Upsert", "Insert", "Delete", "SimpleStats", "DcpConsumer", "DcpProducer", "DcpStream"),
+			Node: others("Administrator", "Stats", "SystemSettings", "Unthrottled", "NodeSupervisor"),
+			Buckets: others("Read", "Upsert", "Insert", "Delete", "SimpleStats", "DcpConsumer", "DcpProducer", "DcpStream",
+				"SystemCollectionLookup"),
 		}
 	}
 	users[otherManager] = daemon.Privileges{Node: []string{"all"}, Buckets: []string{"all"}}

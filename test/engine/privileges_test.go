@@ -59,3 +59,29 @@ func TestStreamsNeedAPrivilege(t *testing.T) {
 	consumer.send(mcbp.StreamRequest{VBucket: 3, Opaque: mcbp.Opaque{1}, End: mcbp.EndSeqnoForever}.Append(nil))
 	assert.Equal(t, mcbp.StatusNoAccess, consumer.until(mcbp.OpDCPStreamReq, true).Status())
 }
+
+// Without that privilege, engines would leave the scope _system out of every stream.
+func TestAReplicationNeedsThePrivilegeForSystemCollections(t *testing.T) {
+	on := realEngine(t)
+	on.mustBeOurs(t)
+	b := createOn(t, on)
+	require.NoError(t, b.EnableTraffic(t.Context()))
+	open := func(ep kv.Endpoint) error {
+		conn, err := kv.OpenDCP(t.Context(), ep, kv.DCPOpen{Bucket: b.name, Name: "p", Role: kv.Producer, RequireTraffic: true})
+		if err == nil {
+			kv.Abort(conn)
+		}
+		return err
+	}
+	weak := on.lacking(t, "SystemCollectionLookup", b.name)
+	require.NoError(t, open(weak), "nothing can be left out yet")
+
+	client, err := kv.Connect(t.Context(), weak, b.name)
+	require.NoError(t, err)
+	defer func() { _ = client.Close() }()
+	assert.ErrorContains(t, client.SetManifest(t.Context(), kv.Manifest{UID: 1, Text: []byte(`{"uid": "1", "scopes": [
+		{"name": "_default", "uid": "0", "collections": [{"name": "_default", "uid": "0"}]},
+		{"name": "_system", "uid": "8", "collections": [{"name": "_query", "uid": "8"}]}]}`)}), "SystemCollectionLookup")
+	assert.ErrorContains(t, open(weak), "SystemCollectionLookup")
+	assert.NoError(t, open(on.endpoint))
+}

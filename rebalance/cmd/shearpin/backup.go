@@ -72,10 +72,12 @@ type scheduleFlags struct {
 	Full      bool          `help:"Make a full backup."`
 	FullAfter time.Duration `placeholder:"TIME" help:"Make a full backup if the last one is at least this old, such as 168h."`
 	Keep      int           `placeholder:"N" help:"Afterwards, keep only a bucket's N newest intact full backups and their increments. Default: keep all."`
+
+	Unadmitted bool `help:"Also read engines that no manager has admitted since their restart. Their documents may be outdated."`
 }
 
 func (f *scheduleFlags) schedule() backup.Schedule {
-	return backup.Schedule{Full: f.Full, FullAfter: f.FullAfter, Keep: f.Keep}
+	return backup.Schedule{Full: f.Full, FullAfter: f.FullAfter, Keep: f.Keep, Unadmitted: f.Unadmitted}
 }
 
 type folderArgument struct {

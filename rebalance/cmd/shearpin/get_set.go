@@ -191,10 +191,13 @@ func findBucket(ctx context.Context, bucket *kvclient.Client, name string) error
 // connect returns a client for the bucket. The client only asks the nodes to enable collections if
 // the command names a collection.
 func (f *documentFlags) connect(options kvclient.Options) *route.Client {
-	if f.Collection == "" {
-		return route.New(route.Options(options))
+	var features []mcbp.Feature
+	if f.Collection != "" {
+		features = []mcbp.Feature{mcbp.FeatureXerror, mcbp.FeatureJSON, mcbp.FeatureCollections}
 	}
-	return route.New(route.Options(options), mcbp.FeatureXerror, mcbp.FeatureJSON, mcbp.FeatureCollections)
+	bucket := route.New(route.Options(options), features...)
+	bucket.AwaitAdmission()
+	return bucket
 }
 
 // wireKey returns the key in the form that is sent to the node. If a collection is given, the key

@@ -62,14 +62,19 @@ type bucket struct {
 	// disputed is set when two nodes use the same id for different collections. It is cleared once
 	// all nodes have returned manifests that agree.
 	disputed atomic.Bool
+	// readsUnadmitted is as in [Schedule].Unadmitted.
+	readsUnadmitted bool
 }
 
 var errReplaced = errors.New("the bucket was deleted and created again")
 
 var features = []mcbp.Feature{mcbp.FeatureXerror, mcbp.FeatureJSON, mcbp.FeatureSnappy, mcbp.FeatureXattr, mcbp.FeatureCollections}
 
-func connect(ctx context.Context, a Access) (*bucket, error) {
+func connect(ctx context.Context, a Access, readsUnadmitted bool) (*bucket, error) {
 	b := &bucket{name: a.Nodes.Bucket, options: a.Nodes, timeout: a.Timeout, routes: route.New(*a.Nodes, features...)}
+	if b.readsUnadmitted = readsUnadmitted; !readsUnadmitted {
+		b.routes.AwaitAdmission()
+	}
 	m, err := b.routes.Newest(ctx)
 	if err != nil {
 		b.routes.Close()

@@ -39,6 +39,9 @@ type Schedule struct {
 	// then gathers the collections from each vbucket, and renames conflicting ones so that all are
 	// saved. This requires permission to read statistics.
 	InConflict bool
+	// Unadmitted also reads the engines that don't admit clients. After a restart, their copies may
+	// be outdated until a manager has checked them.
+	Unadmitted bool
 	// Emptied returns the bucket's vbuckets that have lost all their data, unless an operator has
 	// acknowledged the loss. Backups that hold the lost documents are exempt from deletion. A nil
 	// Emptied means that there are no losses.
@@ -82,7 +85,7 @@ func Create(ctx context.Context, from Access, folder string, when Schedule, prog
 		return made, errors.New("a quick backup can't delete old ones, because it doesn't know which are intact")
 	}
 	started := time.Now().UTC()
-	b, err := connect(ctx, from)
+	b, err := connect(ctx, from, when.Unadmitted)
 	if err != nil {
 		return made, err
 	}
@@ -108,7 +111,7 @@ func Create(ctx context.Context, from Access, folder string, when Schedule, prog
 		return made, fmt.Errorf("reading backup %d back: %w", c.number, err)
 	}
 	made.Summary = summaryOf(c.entry)
-	made.Warnings = slices.Concat(made.Warnings, c.warnings, b.engineWarnings(ctx))
+	made.Warnings = slices.Concat(made.Warnings, c.warnings)
 	if when.Keep == 0 {
 		return made, nil
 	}
@@ -297,10 +300,10 @@ func (c *creation) streamAll(ctx context.Context, progress Progress, task string
 		}
 	}()
 	return inParallel(ctx, progress, task, vbs, func() func(context.Context, uint16) error {
-		p, w := new(producer), new(changeWriter)
-		producers = append(producers, p)
+		p, keys, w := new(producer), &producer{onlyKeys: true}, new(changeWriter)
+		producers = append(producers, p, keys)
 		return func(ctx context.Context, vb uint16) error {
-			if err := c.stream(ctx, p, w, vb); err != nil {
+			if err := c.stream(ctx, p, keys, w, vb); err != nil {
 				return fmt.Errorf("vbucket %d: %w", vb, err)
 			}
 			return nil
@@ -310,18 +313,23 @@ func (c *creation) streamAll(ctx context.Context, progress Progress, task string
 
 // stream saves the changes of one vbucket that the backup doesn't have yet. If the DCP stream
 // breaks, what it has delivered is discarded, and the stream is requested again from the vbucket's
-// current active.
-func (c *creation) stream(ctx context.Context, p *producer, w *changeWriter, vb uint16) error {
+// current active. The producer keys is only used for a [skipCheck].
+func (c *creation) stream(ctx context.Context, p, keys *producer, w *changeWriter, vb uint16) error {
 	c.mu.Lock()
 	v := c.index.VBuckets[vb]
 	c.mu.Unlock()
 	throttle := func(bytes int) error { return c.bucket.throttle(ctx, bytes) }
 	received := 0
-	read := func(m *route.Map) error {
+	var skips skipCheck
+	read := func(m *route.Map, maySkip bool) error {
 		if c.bucket.ephemeral && !c.followsMoves {
 			v = v.underMap(fmt.Sprint(m.Epoch, ".", m.Rev))
 		}
-		end, f, err := w.save(pathOf(c.dir, int(vb), len(v.Files)), v.position, p.reader.Stream(v.request(vb)), throttle)
+		frames := p.reader.Stream(v.request(vb))
+		if maySkip {
+			frames = skips.checked(frames, keys.reader.Stream(v.request(vb)))
+		}
+		end, f, err := w.save(pathOf(c.dir, int(vb), len(v.Files)), v.position, frames, throttle)
 		received = f.Changes
 		if err == nil {
 			v = v.withFile(end, f)
@@ -336,13 +344,25 @@ func (c *creation) stream(ctx context.Context, p *producer, w *changeWriter, vb 
 		if err := p.connect(ctx, connecting, c.bucket, addr, c.expirations); err != nil {
 			return 1, err
 		}
-		err := read(m)
+		// Ask after connecting, so that the answer isn't from before a restart of the engine.
+		maySkip, err := c.bucket.maySkip(connecting, m, addr)
+		if err == nil && maySkip {
+			err = keys.connect(ctx, connecting, c.bucket, addr, false)
+		}
+		if err != nil {
+			p.close()
+			return 1, err
+		}
+		err = read(m, maySkip)
 		if errors.Is(err, mcbp.StatusRollback) {
 			v = fromScratch()
-			err = read(m)
+			err = read(m, maySkip)
 		}
 		if !p.reader.Idle() {
 			p.close()
+		}
+		if err != nil {
+			keys.close()
 		}
 		if errors.Is(err, vbstream.ErrStalled) {
 			err = permanentError{fmt.Errorf("%s: %w", addr, err)}
@@ -395,9 +415,11 @@ func (c *creation) finish(ctx context.Context) error {
 // producer holds the DCP connection over which one goroutine streams vbuckets from a node. The zero
 // value is not connected.
 type producer struct {
-	addr   string
-	conn   net.Conn
-	reader *vbstream.Reader
+	// onlyKeys is as in [kv.DCPOpen].
+	onlyKeys bool
+	addr     string
+	conn     net.Conn
+	reader   *vbstream.Reader
 	// unwatch stops the context from closing the connection.
 	unwatch func() bool
 }
@@ -410,12 +432,12 @@ func (p *producer) connect(ctx, connecting context.Context, b *bucket, addr stri
 	}
 	p.close()
 	conn, err := kv.OpenDCP(connecting, b.routes.Endpoint(addr), kv.DCPOpen{
-		Bucket: b.name, Name: "shearpin:backup:" + rand.Text(), Role: kv.Producer,
+		Bucket: b.name, Name: "shearpin:backup:" + rand.Text(), Role: kv.Producer, OnlyKeys: p.onlyKeys,
 	})
 	if err != nil {
 		return err
 	}
-	*p = producer{addr: addr, conn: conn, reader: vbstream.NewReader(conn), unwatch: context.AfterFunc(ctx, func() { kv.Abort(conn) })}
+	p.addr, p.conn, p.reader, p.unwatch = addr, conn, vbstream.NewReader(conn), context.AfterFunc(ctx, func() { kv.Abort(conn) })
 	p.reader.Timeout = b.timeout
 	if expirations { // the reader checks the answer
 		if _, err = conn.Write(mcbp.Control{Key: "enable_expiry_opcode", Value: "true"}.Append(nil)); err != nil {
@@ -429,6 +451,6 @@ func (p *producer) close() {
 	if p.conn != nil {
 		p.unwatch()
 		kv.Abort(p.conn)
-		*p = producer{}
+		*p = producer{onlyKeys: p.onlyKeys}
 	}
 }

@@ -23,7 +23,7 @@ func SetUUID(dir, uuid string) error {
 // Reconnect opens a restore's connection to the node of vbucket 0, calls between, and then opens
 // another one with the same map.
 func Reconnect(ctx context.Context, a Access, between func(addr string)) error {
-	b, err := connect(ctx, a)
+	b, err := connect(ctx, a, false)
 	if err != nil {
 		return err
 	}

@@ -74,7 +74,7 @@ type Skipped struct {
 // once all copies in the map have these documents on disk. It can be repeated after an error; the
 // counts then say how far it got.
 func Restore(ctx context.Context, from Source, to Access, policy Policy, progress Progress) (done Restored, err error) {
-	b, err := connect(ctx, to)
+	b, err := connect(ctx, to, false)
 	if err != nil {
 		return done, err
 	}

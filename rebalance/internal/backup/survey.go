@@ -57,7 +57,7 @@ func clusterOf(ctx context.Context, node *kv.Client) string {
 
 // Count asks the actives of a bucket how many documents they have.
 func Count(ctx context.Context, a Access) (documents uint64, err error) {
-	b, err := connect(ctx, a)
+	b, err := connect(ctx, a, false)
 	if err != nil {
 		return 0, err
 	}

@@ -66,6 +66,9 @@ type Finding struct {
 	// it may have been built from a bad one. The flag stays set until all copies in the chain have
 	// been compared. It was added in release 1.2.
 	Recheck bool `json:"recheck,omitempty"`
+	// Unknown means that the stored findings couldn't be read, so any copy may be a bad one. It
+	// implies Recheck, and ends with it. Until then, [Finding.Allows] only lets copies be added.
+	Unknown bool `json:"unknown,omitempty"`
 }
 
 // Copy is what is known about one copy.
@@ -196,7 +199,13 @@ func (f Finding) MayBuild(node string, chain vbmap.Chain) bool {
 //     [Finding.Protects].
 //   - Add a copy that [Finding.MayBuild] forbids.
 func (f Finding) Allows(old, new vbmap.Chain) bool {
-	if !f.IsOpen() || old.Active() == vbmap.Undefined {
+	if old.Active() == vbmap.Undefined {
+		return true
+	}
+	if f.Unknown && (new.Active() != old.Active() || len(lists.Exclude(old.Members(), new...)) > 0) {
+		return false
+	}
+	if !f.IsOpen() {
 		return true
 	}
 	if heir := new.Active(); heir != old.Active() && !(old.Contains(heir) && f.IsGood(heir)) {
@@ -213,7 +222,7 @@ func (f Finding) Allows(old, new vbmap.Chain) bool {
 // remaining slots are filled from the wanted chain if possible, then from the old chain, and then
 // from the spare nodes.
 func (f Finding) closest(old, wanted vbmap.Chain, spare []string) vbmap.Chain {
-	fixed := lists.Union(old[:1], lists.Keep(old.Members(), func(node string) bool { return f.Protects(node, old) }))
+	fixed := lists.Union(old[:1], lists.Keep(old.Members(), func(node string) bool { return f.Unknown || f.Protects(node, old) }))
 	possible := lists.Keep(lists.Union(wanted.Members(), old.Members(), spare), func(node string) bool {
 		return old.Contains(node) || f.MayBuild(node, old)
 	})
@@ -232,7 +241,7 @@ type Bucket map[uint16]Finding
 // further nodes that may take a replica if the planned ones can't.
 func (b Bucket) Restrict(current, target vbmap.Map, spare []string) (allowed vbmap.Map, skipped []uint16) {
 	allowed = slices.Clone(target)
-	for _, vb := range b.Open() {
+	for _, vb := range b.Restricted() {
 		if !b[vb].Allows(current[vb], target[vb]) {
 			allowed[vb] = b[vb].closest(current[vb], target[vb], spare)
 			skipped = append(skipped, vb)
@@ -244,6 +253,20 @@ func (b Bucket) Restrict(current, target vbmap.Map, spare []string) (allowed vbm
 // Open returns the vbuckets whose copies differ or are unreadable, in order.
 func (b Bucket) Open() []uint16 {
 	return slices.DeleteFunc(slices.Sorted(maps.Keys(b)), func(vb uint16) bool { return !b[vb].IsOpen() })
+}
+
+// Restricted returns the vbuckets for which [Finding.Allows] may refuse a move, in order.
+func (b Bucket) Restricted() []uint16 {
+	return slices.DeleteFunc(slices.Sorted(maps.Keys(b)), func(vb uint16) bool { return !b[vb].IsOpen() && !b[vb].Unknown })
+}
+
+func (b Bucket) countUnknown() (n int) {
+	for _, f := range b {
+		if f.Unknown {
+			n++
+		}
+	}
+	return n
 }
 
 // Needing returns the vbuckets that can't spare one of the given nodes, because their copies differ

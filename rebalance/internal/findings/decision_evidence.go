@@ -196,8 +196,9 @@ func (f Finding) Chosen(chain vbmap.Chain, node string) Finding {
 func (f Finding) in(chain vbmap.Chain) Finding {
 	bad := lists.Keep(f.nodes(), func(node string) bool { return !f.IsGood(node) })
 	f.Recheck = f.Recheck || (len(bad) > 0 && len(lists.Exclude(chain.Members(), f.nodes()...)) > 0)
+	f.Unknown = f.Unknown && f.Recheck && len(bad) == 0
 	if len(bad) == 0 || (f.IsGood(chain.Active()) && !slices.ContainsFunc(bad, chain.Contains)) {
-		f = Finding{Obsolete: lists.Union(f.Obsolete, bad), Due: f.Due, Reported: f.Reported, Recheck: f.Recheck}
+		f = Finding{Obsolete: lists.Union(f.Obsolete, bad), Due: f.Due, Reported: f.Reported, Recheck: f.Recheck, Unknown: f.Unknown}
 	}
 	// A node that is back in the chain no longer counts as obsolete. It may have been put back
 	// because no other copy was left, or by a manager of an older release.

@@ -134,7 +134,10 @@ func (r *Records) load(ctx context.Context, doc store.BucketDoc) (*record, error
 	ctx, cancel := context.WithTimeout(ctx, storeTimeout)
 	defer cancel()
 	var stored record
-	if found, err := r.read(ctx, keyPrefix+doc.Name, &stored); found || err != nil {
+	switch found, err := r.read(ctx, keyPrefix+doc.Name, &stored); {
+	case errors.Is(err, errUndecodable):
+		return unknownRecord(doc), nil
+	case found || err != nil:
 		return &stored, err
 	}
 	var old struct {
@@ -142,6 +145,9 @@ func (r *Records) load(ctx context.Context, doc store.BucketDoc) (*record, error
 		Differences []cluster.DifferingCopies `json:"differences"`
 	}
 	_, err := r.read(ctx, ScrubPrefix+doc.Name, &old)
+	if errors.Is(err, errUndecodable) { // the background comparison reports that its record is damaged
+		return &record{}, nil
+	}
 	stored = record{UUID: old.UUID, VBuckets: Bucket{}}
 	for _, d := range old.Differences {
 		if len(d.Nodes) == 2 {
@@ -151,9 +157,19 @@ func (r *Records) load(ctx context.Context, doc store.BucketDoc) (*record, error
 	return &stored, err
 }
 
-// read decodes the value of a key. If the value can't be decoded, read logs that, and treats the
-// value as absent. Returning an error would stop all repairs of the bucket for good. Losing the
-// findings does less harm, because the next comparison finds the same differences again.
+// unknownRecord stands in for a record that can't be decoded. An error would stop all repairs of
+// the bucket for good, whereas a comparison finds the same differences again.
+func unknownRecord(doc store.BucketDoc) *record {
+	r := &record{UUID: doc.UUID, VBuckets: Bucket{}}
+	for vb := range doc.Map {
+		r.VBuckets[uint16(vb)] = Finding{Recheck: true, Unknown: true}
+	}
+	return r
+}
+
+var errUndecodable = errors.New("the record can't be decoded")
+
+// read decodes the value of a key.
 func (r *Records) read(ctx context.Context, key string, into any) (found bool, err error) {
 	value, _, err := r.Store.Get(ctx, key)
 	if err != nil {
@@ -161,7 +177,7 @@ func (r *Records) read(ctx context.Context, key string, into any) (found bool, e
 	}
 	if err := json.Unmarshal(value, into); err != nil {
 		r.Log.Error("findings_unreadable", "key", key, "err", err)
-		return false, nil
+		return false, errUndecodable
 	}
 	return true, nil
 }
@@ -199,7 +215,7 @@ func (r *Records) Update(ctx context.Context, doc store.BucketDoc, edit func(Buc
 	}
 	r.reportExpiries(ctx, doc, b)
 	maps.DeleteFunc(b, func(_ uint16, f Finding) bool { return !f.NeedsCheck() && len(f.Obsolete) == 0 && f.Due == 0 })
-	if len(b) > maxFindings {
+	if len(b)-b.countUnknown() > maxFindings {
 		return fmt.Errorf("%q has findings in more than %d vbuckets", doc.Name, maxFindings)
 	}
 	next, latest := &record{doc.UUID, b}, e.latest.Load()

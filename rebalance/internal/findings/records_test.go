@@ -3,6 +3,7 @@ package findings
 import (
 	"context"
 	"encoding/json"
+	"log/slog"
 	"os"
 	"testing"
 	"testing/synctest"
@@ -106,4 +107,25 @@ func TestASilentStoreTimesOut(t *testing.T) {
 		require.ErrorIs(t, err, context.DeadlineExceeded)
 		require.ErrorIs(t, r.Forget(t.Context(), orders, true), context.DeadlineExceeded)
 	})
+}
+
+func TestFindingsThatCannotBeReadMeanCompareFirst(t *testing.T) {
+	s := storeWith(t, "findings/orders", "{")
+	r, chain := &Records{Store: s, Log: slog.New(slog.DiscardHandler)}, orders.Map[0]
+	found, err := r.Of(t.Context(), orders)
+	require.NoError(t, err)
+	assert.True(t, found[0].NeedsCheck())
+	assert.True(t, found[0].Allows(chain, vbmap.Chain{"a", "b", "c"}))
+	for _, target := range []vbmap.Chain{{"b", "a"}, {"a", "c"}} {
+		allowed, skipped := found.Restrict(orders.Map, vbmap.Map{target}, nil)
+		assert.Equal(t, orders.Map, allowed)
+		assert.ErrorContains(t, found.Refusal(orders, skipped), "first run shearpin verify orders --documents")
+	}
+
+	assert.False(t, found[0].With(chain, Evidence{Readable: map[string]bool{"a": true}}).Allows(chain, vbmap.Chain{"b", "a"}))
+	require.NoError(t, r.Update(t.Context(), orders, func(b Bucket) error {
+		b[0] = b[0].With(chain, Evidence{Readable: map[string]bool{"a": true, "b": true}, Differing: map[string]int{"b": 0}})
+		return nil
+	}))
+	assert.Empty(t, reopened(t, s, orders))
 }

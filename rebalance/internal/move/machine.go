@@ -218,6 +218,7 @@ func (m *Machine) advance() (effects []Effect) {
 	for {
 		if m.step() == cluster.StepPersist && !m.waits.queued {
 			effects = append(effects, BackfillDone{})
+			m.mustQueue = m.mustQueue || m.plan.ChecksSource
 		}
 		if m.mustQueue && !m.aborted && m.hasPassedDisks() {
 			m.waits = newWaits(m.step())

@@ -33,7 +33,8 @@ const (
 // The move must only add replicas, and the old chain must lack a majority. Such a chain
 // acknowledges no durable writes, so the move needs no steps to protect them.
 func (p Plan) FitsSet() bool {
-	return !p.MovesActive() && !p.hasOldMajority() && len(p.NewCopies()) > 0 && len(p.Drop)+len(p.Files)+len(p.Stale) == 0
+	return !p.MovesActive() && !p.hasOldMajority() && len(p.NewCopies()) > 0 && len(p.Drop)+len(p.Files)+len(p.Stale) == 0 &&
+		!p.ChecksSource
 }
 
 // SetSize records the size of the old active, and decides whether the vbucket is small.

@@ -33,6 +33,9 @@ type Plan struct {
 	// reason why it can't do that. It is only set if the bucket is configured to copy files.
 	Files   []string
 	NoFiles map[string]string
+	// ChecksSource makes the move report [Ready] before its switch, so that its owner can check
+	// that the old active has sent all its documents.
+	ChecksSource bool
 	// PersistsActive makes the move wait until the old active has its writes on disk too, and not
 	// only the copies that the move builds. Otherwise a move that drops the last replica could
 	// leave durable writes in the memory of a single node.

@@ -145,6 +145,9 @@ func (w *bucketWork) prepare(ctx context.Context) error {
 			w.plans[i].Stale = lists.Intersect(plan.NewCopies(), w.Janitor.Stale(w.name, plan.VB))
 		}
 		w.Planner.ChooseFiles(ctx, w.name, w.plans)
+		for i, plan := range w.plans {
+			w.plans[i].ChecksSource = w.order.Kind != KeepCopy && w.needsSourceCheck(plan) // a KeepCopy has read them
+		}
 		w.Planner.SetSizes(ctx, w.name, w.plans, move.Limits(w.Limits.Move))
 		w.evicts = w.Planner.Evictions(ctx, target)
 		return w.Janitor.Planned(ctx, target)
@@ -237,7 +240,7 @@ func (w *bucketWork) repair(ctx context.Context) (report cluster.JanitorReport, 
 			return report, err
 		}
 	}
-	request := janitor.Request{Reason: "rebalance", Buckets: []string{w.name}, Discard: discard, MustSave: w.order.Kind == Return}
+	request := janitor.Request{Reason: "rebalance", Buckets: []string{w.name}, Discard: discard, MustSave: w.order.Kind.Automatic()}
 	if w.order.Kind == Reconciliation && len(discard) == 0 {
 		// The order itself may allow diverged copies to be deleted. No operator has agreed to lose
 		// their changes, so those must be saved first.

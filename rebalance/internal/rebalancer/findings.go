@@ -26,7 +26,7 @@ func (w *bucketWork) restrict(ctx context.Context, doc store.BucketDoc, target v
 		return w.fillChosen(ctx, doc, target)
 	}
 	found, err := w.Buckets.Findings.Of(ctx, doc)
-	if err != nil || len(found.Open()) == 0 {
+	if err != nil || len(found.Restricted()) == 0 {
 		return target, err
 	}
 	kept := settings.NamesOf(w.kept)
@@ -41,7 +41,7 @@ func (w *bucketWork) restrict(ctx context.Context, doc store.BucketDoc, target v
 			return nil, w.refusal
 		}
 	}
-	for _, vb := range found.Open() {
+	for _, vb := range found.Restricted() {
 		w.staying = lists.Union(w.staying, allowed[vb].Members(), lists.Intersect(found[vb].Outside(allowed[vb]), doc.Servers))
 	}
 	if w.inDoubt = skipped; skipped != nil {

@@ -7,6 +7,8 @@ import (
 	"log/slog"
 	"time"
 
+	"golang.org/x/sync/semaphore"
+
 	"github.com/shearpin/shearpin/actors"
 	"github.com/shearpin/shearpin/dcp"
 	"github.com/shearpin/shearpin/rebalance/cluster"
@@ -32,6 +34,8 @@ type moveEnv struct {
 	token  workercmd.Token
 	// parent is the rebalancer.
 	parent *actors.PID
+	// sourceChecks limits how many moves run [runningMove.checkSource] at once.
+	sourceChecks *semaphore.Weighted
 }
 
 // runningMove is a vbucket move in progress. It manages the move's timers and reports its progress.
@@ -111,7 +115,11 @@ type (
 	}
 	backfillDone   struct{ vb uint16 }
 	moveAwaitsDisk struct{ vb uint16 }
-	moveReady      struct{ vb uint16 }
+	// moveReady means that a move waits for permission to switch. It is refused if err is set.
+	moveReady struct {
+		vb  uint16
+		err error
+	}
 	// moveAbortRefused means that a move can't be aborted any more, because its switch to the new
 	// chain has begun.
 	moveAbortRefused struct{ vb uint16 }
@@ -238,7 +246,7 @@ func (m *runningMove) apply(c *actors.Context, effect move.Effect) (finished boo
 	case move.AwaitsDisk:
 		c.Send(m.parent, moveAwaitsDisk{m.plan.VB})
 	case move.Ready:
-		c.Send(m.parent, moveReady{m.plan.VB})
+		m.reportReady(c)
 	case move.SetTimer:
 		now := c.Clock().Now()
 		if e.Timer.Kind == move.Watchdog {

@@ -9,6 +9,8 @@ import (
 	"slices"
 	"time"
 
+	"golang.org/x/sync/semaphore"
+
 	"github.com/shearpin/shearpin/actors"
 	"github.com/shearpin/shearpin/dcp"
 	"github.com/shearpin/shearpin/rebalance/cluster"
@@ -38,7 +40,9 @@ type Mover struct {
 	bucket  string
 	servers []string
 	token   workercmd.Token
-	log     *slog.Logger
+	// sourceChecks is as in [moveEnv].
+	sourceChecks *semaphore.Weighted
+	log          *slog.Logger
 	// unsubscribe stops the events from replications. It is nil until Begin.
 	unsubscribe func()
 
@@ -125,7 +129,11 @@ func (m *Mover) Handle(c *actors.Context, msg any) {
 	case moveAwaitsDisk:
 		effects = m.machine.AwaitsDisk(msg.vb)
 	case moveReady:
-		effects = m.machine.Ready(msg.vb)
+		if plan, isInFlight := m.machine.InFlight(msg.vb); isInFlight && msg.err != nil {
+			effects = m.refuse(plan, msg.err)
+		} else {
+			effects = m.machine.Ready(msg.vb)
+		}
 	case copiesWanted:
 		m.readCopies(c, msg.nodes)
 	case copiesRead:
@@ -322,7 +330,12 @@ func (m *Mover) announce(c *actors.Context, vb uint16, err error) {
 	m.Events.Publish(cluster.MoveEnded{Bucket: m.bucket, VB: vb, Err: err, At: c.Clock().Now()})
 }
 
-func (m *Mover) env(c *actors.Context) moveEnv { return moveEnv{m.Parts, m.bucket, m.token, c.Self()} }
+func (m *Mover) env(c *actors.Context) moveEnv {
+	if m.sourceChecks == nil {
+		m.sourceChecks = semaphore.NewWeighted(maxSourceChecks)
+	}
+	return moveEnv{m.Parts, m.bucket, m.token, c.Self(), m.sourceChecks}
+}
 
 // start starts a process that runs the given plans: either a single move, or several as a
 // [move.Set]. If a move has become unsafe or the process can't be started, start informs the

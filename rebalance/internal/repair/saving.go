@@ -50,7 +50,7 @@ func (p *poll) saveDiscarded(ctx context.Context, decisions []Decision) (saved b
 	for _, node := range slices.Sorted(maps.Keys(tails)) {
 		did, err := p.save(ctx, node, tails[node])
 		switch agreed := slices.Contains(p.options.Discard, node); {
-		case errors.Is(err, diverged.ErrCannotSave) && (!agreed || !p.options.MustSave): // the report lists the changes all the same
+		case errors.Is(err, diverged.ErrCannotSave) && agreed && !p.options.MustSave: // the report lists the changes all the same
 			p.log("janitor").Warn("diverged_changes_not_saved", "node", node, "err", err)
 		case err != nil && agreed:
 			return false, err

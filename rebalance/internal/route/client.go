@@ -60,6 +60,8 @@ type Client struct {
 	// features are the features to negotiate on each connection; nil means the defaults
 	// of package kv.
 	features []mcbp.Feature
+	// awaitsAdmission is set by [Client.AwaitAdmission].
+	awaitsAdmission bool
 
 	// mu guards the fields below. No goroutine holds mu while it waits for a node.
 	mu sync.Mutex
@@ -291,6 +293,9 @@ func (c *Client) checkBucket(ctx context.Context, session *session, node *kv.Cli
 		return nil
 	}
 	if err := c.negotiate(ctx, node); err != nil {
+		return err
+	}
+	if err := c.checkAdmission(ctx, session, node, addr); err != nil {
 		return err
 	}
 	asked := time.Now()

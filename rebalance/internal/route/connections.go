@@ -19,6 +19,8 @@ type session struct {
 	// connection since, so make sure that it is still open or current before you rely on the
 	// record.
 	checked atomic.Pointer[checkedConnection]
+	// wasClosed means that [Client.checkAdmission] has failed for the node the last time.
+	wasClosed atomic.Bool
 }
 
 // untilSilent returns a context that times out once conn has received no answer for the given

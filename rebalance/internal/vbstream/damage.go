@@ -33,4 +33,4 @@ func SkipsUnreadable(version string) bool {
 }
 
 // SkipWarning is the warning for operators about engines for which [SkipsUnreadable] returns true.
-const SkipWarning = "engines before 7.6.4 silently leave documents out of moves and backups if they can't read them from disk"
+const SkipWarning = "engines before 7.6.4 hide documents that they can't read from disk, so moves and backups need an extra pass to check"

@@ -451,6 +451,7 @@ func (w *world) openManager(supersede bool) {
 		Management: rebalance.Management{Listener: w.net.Listen(managementAddr)},
 	}
 	config.KeepRemoved, config.Supersede = true, supersede
+	config.DivergedFolder = filepath.Join(w.machines["n0"].dir, "..", "diverged")
 	if w.verifies {
 		config.VerifyInterval = verifyInterval
 	}

@@ -115,7 +115,10 @@ func (c *Config) prepare(ctx context.Context) (running *os.File, err error) {
 	if err := errors.Join(handover.Folder(c.Folder).Clear(), c.write(ctx, nil)); err != nil {
 		return nil, errors.Join(err, running.Close())
 	}
-	_ = c.changeGate(gate.afterRestart) // on a full disk the buckets stay open, because the agent could not open them again either
+	if err := c.changeGate(gate.afterRestart); err != nil {
+		err = fmt.Errorf("the engine's buckets can't be closed to clients, who would read outdated documents: %w", err)
+		return nil, errors.Join(err, running.Close())
+	}
 	return running, nil
 }
 

@@ -96,10 +96,14 @@ func (c *Config) writePrivileges(entries object, g gate) error {
 	for _, entry := range entries {
 		g.restrict(entry)
 	}
-	entries[c.User] = users.Privileges{Domain: "local", Node: []string{"all"}, Buckets: map[string][]string{"*": {"all"}}}
+	entries[c.User] = users.Privileges{Domain: "local", Node: []string{"all"}, Buckets: g.managersBuckets()}
 	keeper := users.Privileges{Domain: "local", Node: []string{"NodeSupervisor"}, Buckets: map[string][]string{"*": {"SimpleStats"}}}
 	entries[keeperUser] = keeperEntry{keeper, g}
-	return c.writeJSON(privilegesFile, entries)
+	text, err := json.MarshalIndent(entries, "", "  ")
+	if err != nil {
+		return err
+	}
+	return replaceWithSpare(c.path(privilegesFile), text)
 }
 
 func (c *Config) writeJSON(name string, content object) error {

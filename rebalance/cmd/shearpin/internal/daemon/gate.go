@@ -103,6 +103,17 @@ func (g gate) restrict(entry any) {
 	maps.DeleteFunc(buckets, func(name string, _ any) bool { return slices.Contains(g.Closed, name) })
 }
 
+// managersBuckets returns the privileges of the manager's user, by bucket. Applications may use
+// that login too. So in a closed bucket, it can't read or change documents, and only keeps what a
+// manager needs to check the copies and to save their changes.
+func (g gate) managersBuckets() map[string][]string {
+	buckets := map[string][]string{"*": {"all"}}
+	for _, name := range g.Closed {
+		buckets[name] = []string{"SimpleStats", "DcpConsumer", "DcpProducer", "DcpStream", "SystemXattrRead", "SystemCollectionLookup"}
+	}
+	return buckets
+}
+
 // AfterAdmission implements AgentConfig.AfterAdmission. Applications lose their bucket privileges
 // when the engine starts, and AfterAdmission restores them for every bucket that now admits
 // clients.

@@ -4,6 +4,7 @@ import (
 	"context"
 	"log/slog"
 	"os"
+	"path/filepath"
 	"testing"
 
 	"github.com/stretchr/testify/assert"
@@ -217,4 +218,42 @@ func TestAConfigOnlyBucketStaysClosed(t *testing.T) {
 	assert.Empty(t, g.selectable("shop"))
 	g.admit("orders")
 	assert.Equal(t, []string{"orders"}, g.selectable("shop"))
+}
+
+// Applications may log in as the manager's user.
+func TestTheManagersUserCannotUseDocumentsOfAClosedBucket(t *testing.T) {
+	g := startGated(t)
+	manager := g.manager("orders")
+	_, err := manager.Get(t.Context(), 0, "missing")
+	assert.ErrorIs(t, err, mcbp.StatusNoAccess)
+	answer, err := manager.Do(t.Context(), &mcbp.Packet{Opcode: mcbp.OpDelete, Key: []byte("missing")})
+	require.NoError(t, err)
+	assert.Equal(t, mcbp.StatusNoAccess, answer.Status())
+	closed, err := manager.FailoverLog(t.Context(), 0)
+	require.NoError(t, err, "a manager has to check the copies")
+
+	g.admit("orders")
+	_, err = manager.Get(t.Context(), 0, "missing")
+	assert.ErrorIs(t, err, mcbp.StatusKeyNotFound)
+	open, err := manager.FailoverLog(t.Context(), 0)
+	require.NoError(t, err)
+	assert.Equal(t, open, closed)
+}
+
+// useSpare is what remains when the disk has no room for a new file.
+func TestTheGateCanBeChangedWithoutNewBlocks(t *testing.T) {
+	path := filepath.Join(t.TempDir(), privilegesFile)
+	require.NoError(t, replaceWithSpare(path, []byte(`{"state": "open"}`)))
+	for _, text := range []string{`{"state": "closed, and longer"}`, `{"state": "open"}`} {
+		spare, err := os.Stat(path + spareSuffix)
+		require.NoError(t, err)
+		require.NoError(t, useSpare(path, []byte(text)))
+		now, err := os.Stat(path)
+		require.NoError(t, err)
+		assert.True(t, os.SameFile(spare, now))
+		assert.Equal(t, spare.Size(), now.Size())
+		written, err := os.ReadFile(path)
+		require.NoError(t, err)
+		assert.JSONEq(t, text, string(written))
+	}
 }
