@@ -52,7 +52,8 @@ func (fc *fakeCluster) requireErased(deleted bool) {
 		for node, fake := range fc.world.nodes {
 			require.False(fc.t, fake.exists, node)
 		}
-		require.NoError(fc.t, fc.cluster.CreateBucket(fc.t.Context(), BucketConfig{Name: "orders", VBuckets: len(fc.before), Replicas: 1}))
+		require.NoError(fc.t, fc.cluster.CreateBucket(fc.t.Context(),
+			BucketConfig{Name: "orders", VBuckets: len(fc.before), AnyVBuckets: true, Replicas: 1}))
 	}
 	require.NoError(fc.t, fc.janitor().Problem())
 	require.Zero(fc.t, fc.janitor().Fixes(), "once is enough")
@@ -133,7 +134,7 @@ func TestRemovedNodeErasesItsCopiesWhenAddedAgain(t *testing.T) {
 		require.NoError(t, fc.failOver(failoverOf("n1")).Err)
 		_, err := fc.erase(t.Context(), false, DiscardDocuments())
 		require.NoError(t, err)
-		require.NoError(t, fc.cluster.RemoveNode(t.Context(), "n1"))
+		require.NoError(t, fc.cluster.RemoveNodeWith(t.Context(), "n1", Removal{AllowLoss: true}))
 		status, err := fc.cluster.Status(t.Context())
 		require.NoError(t, err)
 		assert.Empty(t, status.Erasing)
@@ -161,7 +162,8 @@ func TestFailedOverNodeErasesItsCopiesOnAddBack(t *testing.T) {
 			require.NoError(t, err)
 			if deletes {
 				require.NoError(t,
-					fc.cluster.CreateBucket(t.Context(), BucketConfig{Name: "orders", VBuckets: len(fc.before), Replicas: 1}))
+					fc.cluster.CreateBucket(t.Context(),
+						BucketConfig{Name: "orders", VBuckets: len(fc.before), AnyVBuckets: true, Replicas: 1}))
 			}
 			assert.Positive(t, fc.documents("n1"))
 			fc.world.restart("n1")

@@ -102,6 +102,22 @@ func TestBucketNameIsValidatedBeforeNodesAreChanged(t *testing.T) {
 	})
 }
 
+func TestANewBucketsNumberOfVBucketsIsAPowerOfTwo(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		fc := &fakeCluster{t: t, world: newFakeWorld(2), store: store.NewMemory()}
+		fc.open(2)
+		defer fc.close()
+		odd := BucketConfig{Name: "orders", VBuckets: 12}
+		require.ErrorIs(t, fc.cluster.CreateBucket(t.Context(), odd), ErrInvalidSetting)
+		assert.False(t, fc.world.nodes["n0"].exists, "nothing is left on the nodes")
+
+		restored := odd
+		restored.AnyVBuckets = true
+		require.NoError(t, fc.cluster.CreateBucket(t.Context(), restored))
+		require.ErrorIs(t, fc.cluster.CreateBucket(t.Context(), odd), ErrExists, "a configuration may still name it")
+	})
+}
+
 // Engines have at most 65 535 vbuckets. A bucket with one more vbucket may already exist, because
 // embedded nodes accept it.
 func TestNewBucketsHaveAtMost65535VBuckets(t *testing.T) {
@@ -110,7 +126,7 @@ func TestNewBucketsHaveAtMost65535VBuckets(t *testing.T) {
 		fc.open(2)
 		defer fc.close()
 		large := BucketConfig{Name: "large", VBuckets: 65536}
-		require.ErrorContains(t, fc.cluster.CreateBucket(t.Context(), large), "65536 vbuckets, must be 1 to 65535")
+		require.ErrorContains(t, fc.cluster.CreateBucket(t.Context(), large), "65536 vbuckets, must be a power of two up to 32768")
 		assert.False(t, fc.world.nodes["n0"].exists, "no node is asked")
 
 		buckets, err := store.NewBuckets(t.Context(), fc.store)

@@ -38,8 +38,12 @@ func (c *Cluster) AddNode(ctx context.Context, node Node) error {
 	return c.change(ctx, func(ctx context.Context) error { return c.control.AddNode(ctx, node) })
 }
 
-// RemoveNode removes a node from the cluster, without deleting any data on the node. It fails:
+// RemoveNode removes a node from the cluster, without deleting any data on the node. If the node
+// has been failed over, its diverged changes are saved first: see [Config].DivergedFolder. It
+// fails:
 //
+//   - with [ErrLossNotAllowed] if those changes can't be saved, for example because the node is
+//     down, or if the node may have the data of lost vbuckets;
 //   - with a *[NodeInUseError] while a bucket needs the node;
 //   - with [ErrCopiesInDoubt] if the node may have the only intact copy of a vbucket;
 //   - with [ErrUnknownNode] if there is no such node;
@@ -51,7 +55,13 @@ func (c *Cluster) AddNode(ctx context.Context, node Node) error {
 // If several members turn out to be the same KV engine, you can remove all but one of them. The
 // engine's data then belongs to the remaining member.
 func (c *Cluster) RemoveNode(ctx context.Context, name string) error {
-	return c.changeRetrying(ctx, func(ctx context.Context) error { return c.control.RemoveNode(ctx, name) })
+	return c.RemoveNodeWith(ctx, name, Removal{})
+}
+
+// RemoveNodeWith is like [Cluster.RemoveNode], but can accept the loss of data that only the node
+// has. Whatever can be saved is still saved.
+func (c *Cluster) RemoveNodeWith(ctx context.Context, name string, removal Removal) error {
+	return c.changeRetrying(ctx, func(ctx context.Context) error { return c.control.RemoveNode(ctx, name, removal) })
 }
 
 // AddBackOption is an option of [Cluster.AddBack].

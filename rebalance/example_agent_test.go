@@ -36,7 +36,7 @@ func ExampleOpenAgent() {
 	cluster, err := rebalance.Open(ctx, rebalance.Config{Name: "shop", Nodes: nodes[:2], Store: store.NewMemory()})
 	check(err)
 	defer cluster.Close(ctx)
-	check(cluster.CreateBucket(ctx, rebalance.BucketConfig{Name: "orders", VBuckets: 12, Replicas: 1}))
+	check(cluster.CreateBucket(ctx, rebalance.BucketConfig{Name: "orders", VBuckets: 16, Replicas: 1}))
 	check(cluster.AddNode(ctx, nodes[2]))
 	run, err := cluster.Rebalance(ctx, rebalance.Request{})
 	check(err)

@@ -34,7 +34,7 @@ func ExampleAgent_HandOver() {
 	})
 	check(err)
 	defer cluster.Close(ctx)
-	check(cluster.CreateBucket(ctx, rebalance.BucketConfig{Name: "orders", VBuckets: 6, Replicas: 1}))
+	check(cluster.CreateBucket(ctx, rebalance.BucketConfig{Name: "orders", VBuckets: 8, Replicas: 1}))
 	check(cluster.Await(ctx, rebalance.Healthy))
 
 	if err := agents[2].HandOver(ctx); err != nil {

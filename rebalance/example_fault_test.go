@@ -34,7 +34,7 @@ func Example_faults() {
 	})
 	check(err)
 	defer cluster.Close(ctx)
-	check(cluster.CreateBucket(ctx, rebalance.BucketConfig{Name: "orders", VBuckets: 12, Replicas: 1}))
+	check(cluster.CreateBucket(ctx, rebalance.BucketConfig{Name: "orders", VBuckets: 16, Replicas: 1}))
 	check(cluster.AddNode(ctx, nodes[3]))
 
 	cut, err := script.Add(fault.Rule{

@@ -29,7 +29,7 @@ func Example() {
 	})
 	check(err)
 	defer cluster.Close(ctx)
-	check(cluster.CreateBucket(ctx, rebalance.BucketConfig{Name: "orders", VBuckets: 12, Replicas: 1}))
+	check(cluster.CreateBucket(ctx, rebalance.BucketConfig{Name: "orders", VBuckets: 16, Replicas: 1}))
 	check(cluster.AddNode(ctx, nodes[2]))
 
 	run, err := cluster.Rebalance(ctx, rebalance.Request{})

@@ -186,19 +186,26 @@ func TestLostVBucketsComeBackWithTheirNode(t *testing.T) {
 }
 
 // No node that might have their data is left then.
-func TestLostVBucketsAreRecreatedOnceTheirNodesAreRemoved(t *testing.T) {
+func TestLostVBucketsAreOnlyRecreatedWithConsentAfterTheirNodesAreRemoved(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
 		report := fc.failOver(FailoverRequest{Nodes: []string{"n0", "n1"}, AllowUnsafe: true})
 		require.NoError(t, report.Err)
-		require.NoError(t, fc.cluster.RemoveNode(t.Context(), "n0"))
-		require.NoError(t, fc.cluster.RemoveNode(t.Context(), "n1"))
+		for _, node := range []string{"n0", "n1"} {
+			require.ErrorIs(t, fc.cluster.RemoveNode(t.Context(), node), ErrLossNotAllowed)
+			require.NoError(t, fc.cluster.RemoveNodeWith(t.Context(), node, Removal{AllowLoss: true}))
+		}
 		for _, vb := range report.Buckets[0].Lost {
 			fc.before[vb] = 0
 		}
 		for _, node := range []string{"n0", "n1"} { // they are somebody else's now
 			fc.world.nodes[node].copies = map[uint16]*fakeCopy{}
 		}
-		require.NoError(t, fc.rebalanceAll().Err)
+		require.ErrorAs(t, fc.rebalanceAll().Err, new(*LostVBuckets))
+		run, err := fc.cluster.Rebalance(t.Context(), Request{AllowLoss: true})
+		require.NoError(t, err)
+		rebalanced, err := run.Wait(t.Context())
+		require.NoError(t, err)
+		require.NoError(t, rebalanced.Err)
 		fc.requireServed()
 	})
 }

@@ -105,7 +105,7 @@ func TestANodeIsFailedOver(t *testing.T) {
 		require.NoError(t, rebalanced.Err)
 		assert.True(t, fc.chains().Balanced("n1", "n2", "n3"))
 		fc.requireServed("n0")
-		require.NoError(t, fc.cluster.RemoveNode(t.Context(), "n0"))
+		require.NoError(t, fc.cluster.RemoveNodeWith(t.Context(), "n0", Removal{AllowLoss: true}))
 	})
 }
 

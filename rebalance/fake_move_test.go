@@ -61,6 +61,7 @@ func (w *moveWorld) begin(chain vbmap.Chain) {
 		w.world.replications[node].set(0, "")
 	}
 	w.edit(func(doc *store.BucketDoc) { doc.Servers, doc.Map = allNodes(), vbmap.Map{chain} })
+	require.NoError(w.t, w.cluster.janitor.Repairer.Forget(w.t.Context(), "orders")) // or the copies would count as lost
 	if chain.Active() != "" {
 		require.NoError(w.t, w.janitor().Problem())
 		w.world.write(100)

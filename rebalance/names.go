@@ -306,6 +306,9 @@ type Lifetime = cluster.Lifetime
 // LoggedEvent is an entry of a cluster's event log. See [cluster.LoggedEvent].
 type LoggedEvent = cluster.LoggedEvent
 
+// Removal has the options of [Cluster.RemoveNodeWith]. See [cluster.Removal].
+type Removal = cluster.Removal
+
 // LostVBuckets means that a rebalance refused to move a bucket. See [cluster.LostVBuckets].
 type LostVBuckets = cluster.LostVBuckets
 
@@ -795,6 +798,7 @@ var (
 	ErrChoiceNotConfirmed   = cluster.ErrChoiceNotConfirmed
 	ErrClosed               = cluster.ErrClosed
 	ErrCopiesInDoubt        = cluster.ErrCopiesInDoubt
+	ErrLossNotAllowed       = cluster.ErrLossNotAllowed
 	ErrDeletionNotConfirmed = cluster.ErrDeletionNotConfirmed
 	ErrExists               = cluster.ErrExists
 	ErrExpiryNotConfirmed   = cluster.ErrExpiryNotConfirmed

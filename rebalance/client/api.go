@@ -44,7 +44,7 @@ type RebalanceRequest struct {
 	// Buckets are the buckets to rebalance, in this order; empty means all.
 	Buckets []string `json:"buckets,omitempty"`
 	// Plan is a plan to execute exactly as given, instead of computing a new one. It can only be
-	// combined with Force and AllowExpiry.
+	// combined with Force, AllowExpiry and AllowLoss.
 	Plan *cluster.Plan `json:"plan,omitempty"`
 	// Force starts the rebalance even if nodes lack memory or disk space for their new copies.
 	Force bool `json:"force,omitempty"`
@@ -56,6 +56,8 @@ type RebalanceRequest struct {
 	// arises if a bucket's default collection has a higher maximum TTL than the bucket itself. A
 	// newly built copy then applies the bucket's lower limit to the collection's older documents.
 	AllowExpiry bool `json:"allow_expiry,omitempty"`
+	// AllowLoss lets the rebalance recreate lost vbuckets empty.
+	AllowLoss bool `json:"allow_loss,omitempty"`
 }
 
 // Started holds the ID of a new rebalance.
@@ -81,6 +83,9 @@ type Update struct {
 type Bucket struct {
 	Name     string `json:"name"`
 	VBuckets int    `json:"vbuckets,omitempty"`
+	// AnyVBuckets allows a number of vbuckets that isn't a power of two up to 32,768, so that such
+	// a bucket can be restored from its backup.
+	AnyVBuckets bool `json:"any_vbuckets,omitempty"`
 	// Replicas defaults to 1.
 	Replicas   *int   `json:"replicas"`
 	QuotaBytes int64  `json:"quota_bytes,omitempty"`

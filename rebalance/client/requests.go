@@ -230,9 +230,14 @@ func (c *Client) EditNodes(ctx context.Context, edits map[string]cluster.NodeEdi
 	return call[[]cluster.Member](ctx, c, http.MethodPatch, "/nodes", edits)
 }
 
-// RemoveNode removes a node that holds no data.
+// RemoveNode is [Client.RemoveNodeWith] without any options.
 func (c *Client) RemoveNode(ctx context.Context, name string) error {
-	return c.Do(ctx, http.MethodDelete, Prefix+path("/nodes", name), nil, nil)
+	return c.RemoveNodeWith(ctx, name, cluster.Removal{})
+}
+
+// RemoveNodeWith removes a node that no bucket uses, after saving its diverged changes.
+func (c *Client) RemoveNodeWith(ctx context.Context, name string, removal cluster.Removal) error {
+	return c.Do(ctx, http.MethodDelete, Prefix+path("/nodes", name), removal, nil)
 }
 
 // Users returns the accounts of applications, and the nodes that don't have the latest change yet.

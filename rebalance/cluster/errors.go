@@ -491,13 +491,8 @@ func (e *NodeRestartedError) Error() string {
 }
 
 // LostVBuckets means that a rebalance refused to move a bucket. Some of the bucket's vbuckets have
-// no copy left, and the rebalance would have had to recreate them empty. What to do depends on
-// LostVBuckets.FailedOver:
-//
-//   - If it lists nodes, those failed-over nodes may still have the data. Add them back, or remove
-//     them from the cluster to accept the loss.
-//   - If it is empty, the rebalance was an automatic one. To accept the loss, an operator has to
-//     start a rebalance.
+// no copy left, and the rebalance would have had to recreate them empty. If FailedOver lists nodes,
+// those may still have the data, so add them back. To accept the loss, set [Request].AllowLoss.
 type LostVBuckets struct {
 	Bucket string
 	// VBs lists the lost vbuckets. It is sorted, and never empty.
@@ -506,13 +501,17 @@ type LostVBuckets struct {
 }
 
 func (e *LostVBuckets) Error() string {
+	lost := fmt.Sprintf("%d vbuckets of %q are lost (the first is vb %d)", len(e.VBs), e.Bucket, e.VBs[0])
 	if len(e.FailedOver) == 0 {
-		return fmt.Sprintf("%d vbuckets of %q are lost (the first is vb %d), and no node has their data", len(e.VBs), e.Bucket, e.VBs[0])
+		return lost + ", and no node has their data: to recreate them empty, rebalance with --allow-loss"
 	}
-	return fmt.Sprintf("%d vbuckets of %q are lost (the first is vb %d), "+
-		"but %s may still have their data: add back or remove these nodes first",
-		len(e.VBs), e.Bucket, e.VBs[0], strings.Join(e.FailedOver, ", "))
+	return fmt.Sprintf("%s, but %s may still have their data: add these nodes back, or rebalance with --allow-loss to recreate them empty",
+		lost, strings.Join(e.FailedOver, ", "))
 }
+
+// ErrLossNotAllowed means that a node wasn't removed, because it may have data that no other node
+// has and that couldn't be saved. To accept the loss, set [Removal].AllowLoss.
+var ErrLossNotAllowed = errors.New("to accept the loss, add --allow-loss")
 
 // StoppedByFailover is the cause in the report of a rebalance that was stopped to make way for a
 // failover. errors.Is finds [ErrStopped] in it.

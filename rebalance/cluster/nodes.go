@@ -67,6 +67,13 @@ func (e *NotActiveError) Error() string {
 	return fmt.Sprintf("node %q is %s: add it back first", e.Node, e.Membership)
 }
 
+// Removal has the options of rebalance.Cluster.RemoveNodeWith.
+type Removal struct {
+	// AllowLoss removes the node even if it may have data that no other node has: its diverged
+	// changes can't be saved, for example because it is down, or vbuckets are lost.
+	AllowLoss bool `json:"allow_loss,omitempty"`
+}
+
 // NodeEdit describes the changes for rebalance.Cluster.EditNode. Empty and nil fields
 // change nothing.
 type NodeEdit struct {

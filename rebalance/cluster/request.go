@@ -41,4 +41,8 @@ type Request struct {
 	// itself. A newly built copy applies the bucket's lower limit to that collection's older
 	// documents.
 	AllowExpiry bool
+	// AllowLoss lets the rebalance recreate lost vbuckets empty. Without it, a bucket that has such
+	// vbuckets fails with *[LostVBuckets]. A cache doesn't need it, and neither does an ephemeral
+	// bucket if the engines of all failed-over nodes have exited.
+	AllowLoss bool
 }

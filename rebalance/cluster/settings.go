@@ -47,9 +47,12 @@ func (n Node) SystemAddr() string {
 // BucketConfig describes a new bucket. It is the argument of rebalance.Cluster.CreateBucket.
 type BucketConfig struct {
 	Name string
-	// VBuckets is the number of vbuckets, 1 to 65,535; 0 means 1024. It cannot be changed later.
-	// Engines expect 1024 or 128.
+	// VBuckets is the number of vbuckets, a power of two up to 32,768; 0 means 1024. It cannot be
+	// changed later. Engines expect 1024 or 128.
 	VBuckets int
+	// AnyVBuckets allows any number of vbuckets up to 65,535, so that a bucket with such a number
+	// can be restored from its backup. rebalance.Cluster.BucketLimits says what then doesn't work.
+	AnyVBuckets bool `json:"-"`
 	// Replicas is how many copies there are besides the active, 0 to 3.
 	Replicas int
 	// QuotaBytes is the memory that each node may use for the bucket; 0 means 256 MiB.

@@ -35,7 +35,8 @@ func inMemory(t *testing.T, test func(*testing.T, *memnet.Network, *rebalance.Cl
 		cluster, err := rebalance.Open(t.Context(), config)
 		require.NoError(t, err)
 		t.Cleanup(func() { assert.NoError(t, cluster.Close(context.Background())) })
-		require.NoError(t, cluster.CreateBucket(t.Context(), rebalance.BucketConfig{Name: "orders", VBuckets: 6, Replicas: 1}))
+		require.NoError(t, cluster.CreateBucket(t.Context(),
+			rebalance.BucketConfig{Name: "orders", VBuckets: 6, AnyVBuckets: true, Replicas: 1}))
 		client := connect(t, kvclient.Options{Bucket: "orders", Seeds: []string{"n0:11210"}, Dial: network.Dialer("client")})
 		writeAll(t, client)
 		test(t, network, cluster, client)

@@ -100,12 +100,14 @@ func Start(t testing.TB, options Options) *Kit {
 	return k
 }
 
-// Open starts nodes, opens a manager for them, and creates the buckets.
+// Open starts nodes, opens a manager for them, and creates the buckets. They may have any number of
+// vbuckets, so that a test can give each node the same share.
 func Open(t testing.TB, options Options, buckets ...rebalance.BucketConfig) (*Kit, *rebalance.Cluster) {
 	t.Helper()
 	k := Start(t, options)
 	manager := testbed.OpenManager(t, k.Config())
 	for _, bucket := range buckets {
+		bucket.AnyVBuckets = true
 		if err := manager.CreateBucket(t.Context(), bucket); err != nil {
 			t.Fatalf("rebalancetest: creating bucket %q: %v", bucket.Name, err)
 		}

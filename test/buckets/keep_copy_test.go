@@ -82,6 +82,27 @@ func TestTheChosenCopyReplacesTheOthers(t *testing.T) {
 	}
 }
 
+func TestNoCopyIsDeletedFromAFullDisk(t *testing.T) {
+	clustertest.InVirtualTime(t, func(t *testing.T) {
+		d := newDamaged(t, 1, savingTo(t.TempDir()))
+		before := d.Map()
+		active, replica := before[d.vb][0], before[d.vb][1]
+		run := d.keep(active)
+		require.NoError(t, run.Pause(d.Ctx))
+		_, err := d.faults.Add(fault.Rule{Match: fault.Match{Node: replica}, Do: fault.FullDisk{}})
+		require.NoError(t, err)
+		_, err = d.Client(active).Set(d.Ctx, d.vb, "unwritten", []byte("1"), 0, 0, 0)
+		require.NoError(t, err)
+		actortest.Elapse(5 * time.Second)
+		_ = run.Resume(d.Ctx) // the rebalance may have ended already
+		require.Error(t, d.outcome(run))
+
+		_, err = d.Cluster.KeepCopy(d.Ctx, "orders", rebalance.CopyChoice{Node: active, VBuckets: []uint16{d.vb}, Confirm: true})
+		require.ErrorContains(t, err, "could not be rebuilt")
+		assert.Equal(t, before, d.Map())
+	})
+}
+
 func TestKeepingACopyEndsTheAlarmAtOnce(t *testing.T) {
 	clustertest.InVirtualTime(t, func(t *testing.T) {
 		d := newDamaged(t, 1, func(c *rebalance.Config) {

@@ -33,7 +33,7 @@ func TestNeighbouringReleasesTakeOverAnyHealing(t *testing.T) {
 	} {
 		t.Run(kind, func(t *testing.T) {
 			t.Parallel()
-			s := newSelfHealing(t, `{name: orders, vbuckets: 12}`)
+			s := newSelfHealing(t, `{name: orders, vbuckets: 16}`)
 			s.eachKey(func(c *kvclient.Client, key string) error {
 				_, err := c.SetDurably(t.Context(), key, kv.Item{Value: []byte(key)})
 				return err
@@ -66,7 +66,7 @@ func TestNeighbouringReleasesTakeOverAnyHealing(t *testing.T) {
 // release 0.8 only delay a stop.
 func TestNeighbouringReleasesEndAHandover(t *testing.T) {
 	t.Parallel()
-	s := newSelfHealing(t, `{name: orders, vbuckets: 12}`)
+	s := newSelfHealing(t, `{name: orders, vbuckets: 16}`)
 	s.eachKey(func(c *kvclient.Client, key string) error {
 		_, err := c.Set(t.Context(), key, kv.Item{Value: []byte(key)})
 		return err
@@ -108,7 +108,7 @@ func TestNeighbouringReleasesEndAHandover(t *testing.T) {
 // A graceful failover swaps roles in batches, and without a second chain if there are two copies.
 func TestNeighbouringReleasesSwapInBatches(t *testing.T) {
 	t.Parallel()
-	s := newSelfHealing(t, `{name: orders, vbuckets: 96}, {name: stock, vbuckets: 48, replicas: 2}`)
+	s := newSelfHealing(t, `{name: orders, vbuckets: 128}, {name: stock, vbuckets: 64, replicas: 2}`)
 	require.True(t, s.succeeds("shearpin auto-failover off"))
 	write := func(c *kvclient.Client, key string) error {
 		_, err := c.SetDurably(t.Context(), key, kv.Item{Value: []byte(key)})

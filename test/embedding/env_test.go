@@ -35,7 +35,7 @@ const (
 	enginePort, agentPort = testbed.EnginePort, testbed.AgentPort
 )
 
-var orders = rebalance.BucketConfig{Name: bucket, VBuckets: vbuckets, Replicas: 1}
+var orders = rebalance.BucketConfig{Name: bucket, VBuckets: vbuckets, AnyVBuckets: true, Replicas: 1}
 
 // testEnv has machines on an in-memory network, in virtual time.
 type testEnv struct {

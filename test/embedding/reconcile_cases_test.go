@@ -103,8 +103,7 @@ func TestReconcileDisplacesADeadNodeWhoseAddressIsTaken(t *testing.T) {
 	})
 }
 
-// Without agents, the new engines pass for b and c with empty disks, so vbuckets are
-// recreated empty.
+// Without agents, the new engines pass for b and c with empty disks, so vbuckets are lost.
 func TestReconcileKeepsNodesWhoseAddressesHaveEmptyEngines(t *testing.T) {
 	long.Only(t)
 	withEnv(t, false, programTest(func(t *testing.T, p *program) {
@@ -114,7 +113,7 @@ func TestReconcileKeepsNodesWhoseAddressesHaveEmptyEngines(t *testing.T) {
 		p.start("e", "c", t.TempDir())
 		p.requireStuck("a", "d", "e")
 		require.Subset(t, p.manager.Nodes(), p.wantNodes("b", "c"))
-		require.ErrorContains(t, p.loss("a", "d", "e"), "b may have writes")
+		require.ErrorAs(t, p.loss("a", "d", "e"), new(*rebalance.LostVBuckets))
 	}))
 }
 
@@ -203,8 +202,8 @@ func TestReconcileSavesTheChangesOfANodeBeforeItsRemoval(t *testing.T) {
 		actortest.Elapse(10 * time.Second)
 		if !p.agents {
 			p.requireStuck("a", "b")
-			require.ErrorContains(t, p.loss("a", "b"), "RemoveNode")
-			require.NoError(t, p.manager.RemoveNode(p.ctx, "c"))
+			require.ErrorContains(t, p.loss("a", "b"), "RemoveNodeWith and AllowLoss")
+			require.NoError(t, p.manager.RemoveNodeWith(p.ctx, "c", rebalance.Removal{AllowLoss: true}))
 		}
 		p.converge("start", "removed", "a", "b")
 		assert.Equal(t, p.agents, len(p.status().Saved) > 0)
@@ -282,7 +281,7 @@ func TestReconcileRefusesAnInvalidList(t *testing.T) {
 func TestReconcileKeepsANodeThatABucketWaitsFor(t *testing.T) {
 	long.Only(t)
 	withEnv(t, true, programTest(func(t *testing.T, p *program) {
-		require.NoError(t, p.manager.CreateBucket(p.ctx, rebalance.BucketConfig{Name: "unreplicated", VBuckets: 3}))
+		require.NoError(t, p.manager.CreateBucket(p.ctx, rebalance.BucketConfig{Name: "unreplicated", VBuckets: 3, AnyVBuckets: true}))
 		require.NoError(t, p.manager.SetAutoFailover(p.ctx, rebalance.AutoFailoverSettings{Mode: rebalance.AutoFailoverOn, After: 1}))
 		p.await(p.manager, rebalance.Settled)
 		p.stop(p.machines["c"])

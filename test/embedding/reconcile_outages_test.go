@@ -189,7 +189,7 @@ func (l *loop) acknowledgeAndConverge(bucket string) {
 	l.until("convergence", l.hasConverged)
 }
 
-var sessions = rebalance.BucketConfig{Name: "sessions", VBuckets: 3, Kind: rebalance.Ephemeral}
+var sessions = rebalance.BucketConfig{Name: "sessions", VBuckets: 3, AnyVBuckets: true, Kind: rebalance.Ephemeral}
 
 func TestOutageFromALostDiskEndsBesideACache(t *testing.T) {
 	withAndWithoutAutoFailover(t, func(_ *testing.T, l *loop) {
@@ -200,14 +200,14 @@ func TestOutageFromALostDiskEndsBesideACache(t *testing.T) {
 
 func TestOutageFromALostDiskOnlyLastsInBucketsWithoutReplicas(t *testing.T) {
 	withAndWithoutAutoFailover(t, func(t *testing.T, l *loop) {
-		l.loseDisk(rebalance.BucketConfig{Name: "unreplicated", VBuckets: 3})
+		l.loseDisk(rebalance.BucketConfig{Name: "unreplicated", VBuckets: 3, AnyVBuckets: true})
 		require.ErrorContains(t, l.result.Loss, "call Failover with AllowUnsafe")
 		require.Contains(t, l.status().Buckets[1].Servers, "c")
 
 		l.failOver(rebalance.FailoverRequest{Nodes: []string{"c"}, AllowUnsafe: true})
 		l.until("the advice", func() bool { return errors.As(l.result.Loss, new(*rebalance.LostVBuckets)) })
-		assert.ErrorContains(t, l.result.Loss, "no node has their data; to accept the loss, call Rebalance")
-		l.rebalance(l.manager, rebalance.Request{})
+		assert.ErrorContains(t, l.result.Loss, "to accept the loss, call Rebalance with AllowLoss")
+		l.rebalance(l.manager, rebalance.Request{AllowLoss: true})
 		l.acknowledgeAndConverge("unreplicated")
 	})
 }
@@ -227,7 +227,7 @@ func TestOutageOfACacheEndsOnceItsLossIsAccepted(t *testing.T) {
 
 func TestABucketKeepsWaitingForItsNodeUnderTheNextManager(t *testing.T) {
 	withLoop(t, func(t *testing.T, l *loop) {
-		require.NoError(t, l.manager.CreateBucket(l.ctx, rebalance.BucketConfig{Name: "unreplicated", VBuckets: 3}))
+		require.NoError(t, l.manager.CreateBucket(l.ctx, rebalance.BucketConfig{Name: "unreplicated", VBuckets: 3, AnyVBuckets: true}))
 		l.await(l.manager, rebalance.Settled)
 		l.kill["c"]()
 		l.want("a", "b")

@@ -246,7 +246,7 @@ func TestANodeThatPersistsNothingIsFailedOverAfterTheDiskPeriod(t *testing.T) {
 func TestNoRestartIsAdvisedWhileANodeThatPersistsNothingHasLostVBuckets(t *testing.T) {
 	long.Only(t)
 	inWatchedCluster(t, rebalance.Never, func(c watchedCluster) {
-		require.NoError(c, c.manager.CreateBucket(c.Context(), rebalance.BucketConfig{Name: "single", VBuckets: 6}))
+		require.NoError(c, c.manager.CreateBucket(c.Context(), rebalance.BucketConfig{Name: "single", VBuckets: 6, AnyVBuckets: true}))
 		defer c.stopFlusher().Remove()
 		actortest.Elapse(70 * time.Second)
 		_, err := c.manager.Failover(c.Context(), rebalance.FailoverRequest{Nodes: []string{"n2"}, AllowUnsafe: true})
@@ -261,7 +261,7 @@ func TestNoRestartIsAdvisedWhileANodeThatPersistsNothingHasLostVBuckets(t *testi
 func TestARefusedFailoverAdvisesNoStartOfAnEngineThatPersistsNothing(t *testing.T) {
 	long.Only(t)
 	inWatchedCluster(t, 60, func(c watchedCluster) {
-		require.NoError(c, c.manager.CreateBucket(c.Context(), rebalance.BucketConfig{Name: "single", VBuckets: 6}))
+		require.NoError(c, c.manager.CreateBucket(c.Context(), rebalance.BucketConfig{Name: "single", VBuckets: 6, AnyVBuckets: true}))
 		defer c.stopFlusher().Remove()
 		require.NoError(c, c.Write(c.Context(), "single", 50))
 		actortest.Elapse(3 * time.Minute)
@@ -297,7 +297,8 @@ func TestAComparisonWaitsForASlowDisk(t *testing.T) {
 	for name, writesPerSecond := range map[string]int{"slow": 6, "hung": 0} {
 		t.Run(name, func(t *testing.T) {
 			inWatchedCluster(t, rebalance.Never, func(c watchedCluster) {
-				require.NoError(c, c.manager.CreateBucket(c.Context(), rebalance.BucketConfig{Name: "carts", VBuckets: 3, Replicas: 1}))
+				require.NoError(c, c.manager.CreateBucket(c.Context(),
+					rebalance.BucketConfig{Name: "carts", VBuckets: 3, AnyVBuckets: true, Replicas: 1}))
 				actortest.Elapse(2 * time.Minute)
 				slow, err := c.faults.Add(fault.Rule{Match: fault.Match{Node: "n2", Bucket: "orders"}, Do: fault.SlowDisk{}})
 				require.NoError(c, err)

@@ -117,7 +117,11 @@ func TestOneRebalanceEndsTheOutageOfAPowerFailure(t *testing.T) {
 				c.Restart("n2")
 				c.failOverUnsafely("n1")
 				require.Positive(t, c.buckets()[0].Map.Lost)
-				require.NoError(t, c.rebalance(rebalance.Request{}).Err)
+				needsConsent := eviction != rebalance.AutoDelete // n1 is silent, so its engine may still be running
+				if needsConsent {
+					require.ErrorAs(t, c.rebalance(rebalance.Request{}).Err, new(*rebalance.LostVBuckets))
+				}
+				require.NoError(t, c.rebalance(rebalance.Request{AllowLoss: needsConsent}).Err)
 				require.NoError(t, c.Write(t.Context(), "orders", 30))
 				require.NoError(t, c.Write(t.Context(), "cache", 30))
 				assert.NotEmpty(t, c.buckets()[0].Losses)

@@ -111,7 +111,7 @@ func (c *tutorial) buckets() {
 // can't reliably hold a bucket above 96 %. Only the name of the user gets the rebalance its
 // streams.
 func (c *tutorial) nearlyFull() {
-	c.hosts[0].shearpin("buckets create stock --vbuckets 6 --replicas 0")
+	c.hosts[0].shearpin("buckets create stock --vbuckets 8 --replicas 0")
 	for _, h := range c.hosts {
 		login := kv.Credentials{User: "@ns_server", Password: strings.TrimSpace(c.read("cluster/n0/password"))}
 		client, err := kv.Connect(c.t.Context(), kv.Endpoint{

@@ -58,7 +58,8 @@ func newDisked(t *testing.T, replicas int) *persistentCluster {
 	t.Cleanup(func() { require.NoError(t, cluster.Close(context.WithoutCancel(t.Context()))) })
 	c.cluster = cluster
 	require.NoError(t,
-		cluster.CreateBucket(t.Context(), rebalance.BucketConfig{Name: "orders", VBuckets: diskedVBuckets, Replicas: replicas}))
+		cluster.CreateBucket(t.Context(),
+			rebalance.BucketConfig{Name: "orders", VBuckets: diskedVBuckets, AnyVBuckets: true, Replicas: replicas}))
 	return c
 }
 

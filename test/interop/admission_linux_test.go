@@ -81,7 +81,7 @@ func (h *hosts) loadOrders(node int) {
 			return err
 		}
 		defer func() { _ = server.Close() }()
-		return server.CreateBucket(h.t.Context(), "orders", "max_size=268435456;max_vbuckets=12;data_traffic_enabled=false;"+
+		return server.CreateBucket(h.t.Context(), "orders", "max_size=268435456;max_vbuckets=16;data_traffic_enabled=false;"+
 			"couch_bucket=orders;dbname=data/orders;warmup_backfill_task_shard_ratio=1.0")
 	})
 }
@@ -153,7 +153,7 @@ func TestANodeThatIsAddedBackServesNoOutdatedDocuments(t *testing.T) {
 		_, err := h.configOn(2, "orders")
 		return err
 	})
-	h.must("buckets", "create", "stock", "--vbuckets", "3") // its admission makes the agent check all buckets
+	h.must("buckets", "create", "stock", "--vbuckets", "4") // its admission makes the agent check all buckets
 	h.loadOrders(2)                                         // the first step of the rebalance
 	require.ErrorIs(t, h.login(h.endpoint(2, shop), "orders"), mcbp.StatusNoAccess)
 	h.must("rebalance")
@@ -183,7 +183,7 @@ func (h *hosts) awaitPersisted(node int) error {
 func BenchmarkAnEnginesRestart(b *testing.B) {
 	pc := &processCluster{t: b, dir: b.TempDir()}
 	pc.build()
-	h := initHosts(pc, 3, 1, "vbuckets: 1024", "vbuckets: 12")
+	h := initHosts(pc, 3, 1, "vbuckets: 1024", "vbuckets: 16")
 	h.start()
 	clients := map[string]*gocb.Collection{
 		"application": h.sdk(h.user("add", "shop", "--role", "bucket_full_access:orders")).DefaultCollection(),

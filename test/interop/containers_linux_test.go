@@ -143,7 +143,7 @@ func TestAnEngineAndItsAgentWorkInTwoContainers(t *testing.T) {
 	needs.Program(t, "nsenter")
 	needs.That(t, exec.CommandContext(t.Context(), "unshare", "--pid", "--fork", "--mount-proc", "true").Run() == nil,
 		"the privilege to create namespaces")
-	h := initHosts(newEmptyCluster(t), 3, 1, "vbuckets: 1024", "vbuckets: 12",
+	h := initHosts(newEmptyCluster(t), 3, 1, "vbuckets: 1024", "vbuckets: 16",
 		"\nmanagement:\n", "\nmanagement:\n  external: db.test:18091\n")
 	daemon, agent := h.inContainers(t)
 	agent.start() // before the engine has ever run

@@ -56,7 +56,7 @@ func TestAnEmbeddedManagerUsesTheCommandsAgentsAndEngines(t *testing.T) {
 		return manager
 	}
 	manager, shop := open(), kv.Credentials{User: "shop", Password: "a long password"}
-	require.NoError(t, manager.CreateBucket(ctx, rebalance.BucketConfig{Name: "orders", VBuckets: 12, Replicas: 1}))
+	require.NoError(t, manager.CreateBucket(ctx, rebalance.BucketConfig{Name: "orders", VBuckets: 12, AnyVBuckets: true, Replicas: 1}))
 	roles := []cluster.Role{"bucket_full_access:orders"}
 	require.NoError(t, manager.AddUser(ctx, cluster.NewUser{Name: shop.User, Password: shop.Password, Roles: roles}))
 	documents := h.sdk(shop).DefaultCollection()

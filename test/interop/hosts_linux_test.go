@@ -46,7 +46,7 @@ type hosts struct {
 func hostAddress(i int) string { return fmt.Sprint("127.0.0.", i+1) }
 
 func startHosts(t *testing.T) *hosts {
-	h := initHosts(newEmptyCluster(t), 3, 1, "vbuckets: 1024", "vbuckets: 12")
+	h := initHosts(newEmptyCluster(t), 3, 1, "vbuckets: 1024", "vbuckets: 16")
 	h.start()
 	return h
 }

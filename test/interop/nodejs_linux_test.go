@@ -154,7 +154,7 @@ func TestNodeJSApplicationsStartWhileNodesRestart(t *testing.T) {
 	a.awaitList(1)
 	a.awaitStarts("n1 is failed over")
 	a.must("add-back", "n1", "--discard-diverged")
-	a.must("buckets", "create", "stock", "--vbuckets", "6", "--replicas", "1")
+	a.must("buckets", "create", "stock", "--vbuckets", "8", "--replicas", "1")
 	a.awaitStarts("n1 serves only the other bucket")
 	a.startOne("stock", len(spreadKeys()))
 	a.must("rebalance")
@@ -176,7 +176,7 @@ func TestNodeJSApplicationsStartWhileNodesRestart(t *testing.T) {
 // failed over.
 func TestNodeJSApplicationsOpenBothBucketsAfterAFailoverOfOne(t *testing.T) {
 	a := newNodeApplications(t)
-	a.must("buckets", "create", "cache", "--vbuckets", "6", "--replicas", "0")
+	a.must("buckets", "create", "cache", "--vbuckets", "8", "--replicas", "0")
 	a.must("auto-failover", "on", "--after", "3s", "--add-back-after", "never")
 	a.engines[2].kill()
 	a.eventually("orders is failed over", func() error {

@@ -94,7 +94,7 @@ func (o *operator) toStart(status clusterStatus) string {
 // givesUp reports whether a command accepts a loss.
 func givesUp(command string) bool {
 	return strings.Contains(command, "--allow-unsafe") ||
-		strings.Contains(command, "--discard-") || strings.Contains(command, "nodes remove") ||
+		strings.Contains(command, "--discard-") || strings.Contains(command, "--allow-loss") ||
 		strings.Contains(command, "--without") || strings.Contains(command, " promote ")
 }
 

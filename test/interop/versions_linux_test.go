@@ -32,7 +32,7 @@ func startMixedHosts(t *testing.T, members, spare string) *mixedHosts {
 	needs.That(t, members != "" && spare != "", "-engine and -engine.older")
 	h := &mixedHosts{hosts: initHosts(newEmptyCluster(t), 4, 1,
 		// only 8.0 can copy files, so plans depend on versions
-		"vbuckets: 1024", "vbuckets: 12\n    eviction: full_eviction\n    copy: files",
+		"vbuckets: 1024", "vbuckets: 16\n    eviction: full_eviction\n    copy: files",
 		"replicas: 1", "replicas: 2", "auto_failover:", "# auto_failover:", `- {name: "n3"`, "#",
 	)}
 	for node, program := range []string{members, members, members, spare} {

@@ -64,7 +64,7 @@ func TestAdoptedCopiesBelongToTheMemberThatHasThem(t *testing.T) {
 				require.NoError(t, w.Cluster.Adopt(w.Ctx, "orders", rebalance.AdoptWithout("n2")))
 				require.Equal(t, newest, w.Map())
 				if c.hasJoined {
-					require.NoError(t, w.Cluster.RemoveNode(w.Ctx, "n2"))
+					require.NoError(t, w.Cluster.RemoveNodeWith(w.Ctx, "n2", rebalance.Removal{AllowLoss: true}))
 					w.AwaitServed(written)
 					err := w.Cluster.Await(w.Ctx, rebalance.Healthy)
 					require.NoError(t, err)

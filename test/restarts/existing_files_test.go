@@ -42,6 +42,16 @@ func TestABucketCreatedOnExistingFilesKeepsTheirCollections(t *testing.T) {
 	})
 }
 
+func TestExistingFilesKeepANumberOfVBucketsThatANewBucketCannotHave(t *testing.T) {
+	inFleet(t, 2, kvnode.Version80, func(t *testing.T, f *fleet) {
+		require.NoError(t, f.manager.CreateBucket(t.Context(), rebalance.BucketConfig{Name: "b", VBuckets: 3, AnyVBuckets: true}))
+		f.send(mcbp.OpSet, 0, "x")
+		f.startOver(func() {})
+		require.NoError(t, f.manager.CreateBucket(t.Context(), rebalance.BucketConfig{Name: "b", VBuckets: 3}))
+		f.send(mcbp.OpGet, 0, "x")
+	})
+}
+
 func TestFilesOfFewerVBucketsAreRefused(t *testing.T) {
 	inFleet(t, 2, kvnode.Version80, func(t *testing.T, f *fleet) {
 		bucket := rebalance.BucketConfig{Name: "b", VBuckets: 4, Replicas: 1}

@@ -74,7 +74,7 @@ func TestAnEphemeralReplicaTakesOverFromAnActiveThatCrashesDuringARebalance(t *t
 	for _, moves := range []int32{1, 5} {
 		t.Run(fmt.Sprint("after ", moves, " moves"), func(t *testing.T) {
 			withoutBucket(t, 3, time.Millisecond, func(t *testing.T, c *cluster) {
-				bucket := rebalance.BucketConfig{Name: "b", VBuckets: 24, Replicas: 1, Kind: rebalance.Ephemeral}
+				bucket := rebalance.BucketConfig{Name: "b", VBuckets: 24, AnyVBuckets: true, Replicas: 1, Kind: rebalance.Ephemeral}
 				require.NoError(t, c.manager.CreateBucket(t.Context(), bucket))
 				c.writeAll("old")
 				c.settle()

@@ -85,7 +85,8 @@ func TestEmptyNodeListIsNeverPublished(t *testing.T) {
 		c.settle()
 		c.requireListed("n0", "n1", "n2")
 		c.refuse(fault.Match{Where: isEmpty}, mcbp.OpSetClusterConfig, mcbp.StatusInvalid)
-		require.NoError(t, c.manager.CreateBucket(t.Context(), rebalance.BucketConfig{Name: "b", VBuckets: 3, Replicas: 2}))
+		require.NoError(t, c.manager.CreateBucket(t.Context(),
+			rebalance.BucketConfig{Name: "b", VBuckets: 3, AnyVBuckets: true, Replicas: 2}))
 		c.stop("n1")
 		c.start("n1")
 		c.failOverAndRestart("n2")
@@ -132,7 +133,7 @@ func TestANodeIsNotListedWhileItServesOnlySomeBuckets(t *testing.T) {
 	inCluster(t, 2, func(t *testing.T, c *cluster) {
 		c.failOverAndRestart("n2")
 		require.NoError(t, c.manager.AddBack(t.Context(), "n2"))
-		require.NoError(t, c.manager.CreateBucket(t.Context(), rebalance.BucketConfig{Name: "second", VBuckets: 3}))
+		require.NoError(t, c.manager.CreateBucket(t.Context(), rebalance.BucketConfig{Name: "second", VBuckets: 3, AnyVBuckets: true}))
 		c.requireListed("n0", "n1")
 		run, err := c.manager.Rebalance(t.Context(), rebalance.Request{})
 		require.NoError(t, err)

@@ -218,7 +218,8 @@ func TestANodeThatWasDownDuringAFlushRaisesNoAlarm(t *testing.T) {
 // loss.
 func TestALateFlushLeavesEmptyCopiesRatherThanNone(t *testing.T) {
 	withoutBucket(t, 3, time.Millisecond, func(t *testing.T, c *cluster) {
-		require.NoError(t, c.manager.CreateBucket(t.Context(), rebalance.BucketConfig{Name: "b", VBuckets: 3, Replicas: 1}))
+		require.NoError(t, c.manager.CreateBucket(t.Context(),
+			rebalance.BucketConfig{Name: "b", VBuckets: 3, AnyVBuckets: true, Replicas: 1}))
 		down := slices.DeleteFunc([]string{"n0", "n1", "n2"}, c.chain().Contains)[0] // vb 0 stays writable
 		c.stop(down)
 		c.settle()

@@ -117,7 +117,8 @@ func newHistory(f *fleet, seed uint64) *history {
 	config := f.config
 	config.Dial = h.dialer(func(conn net.Conn, _ string) net.Conn { return managerConn{conn, h} })
 	f.manager = clustertest.Open(f.t, config)
-	require.NoError(f.t, f.manager.CreateBucket(f.t.Context(), rebalance.BucketConfig{Name: "b", VBuckets: 6, Replicas: 1}))
+	require.NoError(f.t, f.manager.CreateBucket(f.t.Context(),
+		rebalance.BucketConfig{Name: "b", VBuckets: 6, AnyVBuckets: true, Replicas: 1}))
 	options := kvclient.Options{Bucket: "b", Credentials: config.Credentials, Dial: f.config.Dial}
 	for _, node := range config.Nodes {
 		options.Seeds = append(options.Seeds, node.Addr)

@@ -134,7 +134,7 @@ func (m *testManager) start(name string) {
 	}
 	buckets := []object{{"name": "orders", "vbuckets": 128}}
 	for i := 1; i < m.buckets; i++ {
-		buckets = append(buckets, object{"name": fmt.Sprint("shard", i), "vbuckets": 40})
+		buckets = append(buckets, object{"name": fmt.Sprint("shard", i), "vbuckets": 32})
 	}
 	text, err := json.Marshal(object{ // JSON is YAML too
 		"name": name, "nodes": nodes, "store": "store.db",

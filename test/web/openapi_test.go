@@ -208,7 +208,7 @@ func TestRealResponsesMatchOpenAPISpec(t *testing.T) {
 	poll()
 	ok(api.Failover(ctx, cluster.FailoverRequest{Nodes: []string{"n1"}}))
 	poll()
-	ok(nil, api.RemoveNode(ctx, "n1"))
+	ok(nil, api.RemoveNodeWith(ctx, "n1", cluster.Removal{AllowLoss: true}))
 	for event, err := range api.Events(ctx, 0, false) {
 		ok(event, err)
 	}

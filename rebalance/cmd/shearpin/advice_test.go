@@ -404,9 +404,18 @@ var stories = map[string]func(t *testing.T){
 		c.require("shearpin failover n1 --allow-unsafe")
 		text := c.awaitOutput("shearpin status", "one that was failed over may have it")
 		c.reads(text, advice.Lost("n1"))
-		c.reads(text, advice.GiveUp("n1"))
-		c.follow(c.awaitOutput("shearpin explain orders "+vb, "accept the loss"), advice.GiveUp("n1"))
-		c.follow(c.awaitOutput("shearpin explain orders "+vb, "Recreate the vbucket"), advice.LostForGood())
+		c.reads(text, advice.GiveUp())
+		c.follow(c.awaitOutput("shearpin explain orders "+vb, "accept the loss"), advice.GiveUp())
+		c.healthy()
+	},
+	"a node with the only copy was removed": func(t *testing.T) {
+		c := newFaultyCluster(t, 3, 3, 0)
+		vb := c.activeOn("n1")
+		require.NoError(t, c.nodes[1].Stop())
+		c.awaitOutput("shearpin status", "With n1 down")
+		c.require("shearpin failover n1 --allow-unsafe")
+		c.require("shearpin nodes retire n1 --allow-loss")
+		c.follow(c.awaitOutput("shearpin explain orders "+vb, "Accept the loss"), advice.LostForGood())
 		c.healthy()
 	},
 	"a rolling restart was interrupted": func(t *testing.T) {

@@ -161,8 +161,8 @@ func (c *initCommand) checkBucket(nodes int) error {
 	switch err := kv.CheckBucketName(c.Bucket); {
 	case err != nil:
 		return badFlag("--bucket", c.Bucket, err.Error())
-	case c.VBuckets != nil && (*c.VBuckets < 1 || *c.VBuckets > settings.MaxVBuckets):
-		return badFlag("--vbuckets", *c.VBuckets, fmt.Sprintf("must be 1 to %d", settings.MaxVBuckets))
+	case c.VBuckets != nil && !settings.IsUsualVBuckets(*c.VBuckets):
+		return badFlag("--vbuckets", *c.VBuckets, "must be "+settings.UsualVBuckets)
 	case c.Replicas != nil && (*c.Replicas < 0 || *c.Replicas > min(settings.MaxReplicas, nodes-1)):
 		why := fmt.Sprintf("must be 0 to %d, and less than the number of nodes (%d)", settings.MaxReplicas, nodes)
 		return badFlag("--replicas", *c.Replicas, why)

@@ -22,7 +22,7 @@ type nodesCommand struct {
 	List   nodesListCommand   `cmd:"" default:"withargs" help:"Show the nodes of the cluster."`
 	Add    nodesAddCommand    `cmd:"" help:"Add a node; the next rebalance moves vbuckets to it."`
 	Edit   nodesEditCommand   `cmd:"" help:"Change the addresses, server group, weight or agent of a node."`
-	Remove nodesRemoveCommand `cmd:"" help:"Remove a node that holds no data any more."`
+	Remove nodesRemoveCommand `cmd:"" help:"Remove a node that no bucket uses any more, after saving its diverged changes."`
 	Retire nodesRetireCommand `cmd:"" help:"Remove nodes: rebalance them out if they are up, or fail them over if they have been down for 10 s. It is safe to repeat."`
 }
 
@@ -175,7 +175,8 @@ type nodesRemoveCommand struct {
 	managerFlags
 	deletion
 
-	Name string `arg:"" help:"The node."`
+	Name      string `arg:"" help:"The node."`
+	AllowLoss bool   `help:"Remove it even if it may have data that no other node has, and that can't be saved."`
 }
 
 func (c *nodesRemoveCommand) run(s streams) int {
@@ -183,7 +184,7 @@ func (c *nodesRemoveCommand) run(s streams) int {
 		Changed bool `json:"changed"`
 	}
 	return call(&c.managerFlags, s, func(api *client.Client, ctx context.Context) (removal, error) {
-		err := api.RemoveNode(ctx, c.Name)
+		err := api.RemoveNodeWith(ctx, c.Name, rebalance.Removal{AllowLoss: c.AllowLoss})
 		if c.isAbsent(err, func() (bool, error) {
 			members, err := api.Nodes(ctx)
 			_, found := findMember(members, c.Name)

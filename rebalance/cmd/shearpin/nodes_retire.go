@@ -11,15 +11,18 @@ import (
 	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/rebalance/client"
 	"github.com/shearpin/shearpin/rebalance/internal/advice"
+	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 )
 
 // nodesRetireCommand takes nodes out of the cluster, whatever state they are in.
 type nodesRetireCommand struct {
 	managerFlags
 
-	Names   []string      `arg:"" name:"node" help:"The nodes. Those that are no longer members are ignored."`
-	Check   bool          `help:"Only wait until the first step could begin, or say what prevents it. Nothing changes."`
-	Timeout time.Duration `default:"5m" help:"How long to wait for a manager, for nodes, or for another rebalance to end (${default})."`
+	Names     []string      `arg:"" name:"node" help:"The nodes. Those that are no longer members are ignored."`
+	AllowLoss bool          `help:"Remove nodes even if they may have data that no other node has, and that can't be saved."`
+	AllowDown bool          `help:"Accept only part of that loss: the last changes of nodes that are down. Lost vbuckets still stop the command."`
+	Check     bool          `help:"Only wait until the first step could begin, or say what prevents it. Nothing changes."`
+	Timeout   time.Duration `default:"5m" help:"How long to wait for a manager, for nodes, or for another rebalance to end (${default})."`
 }
 
 func (c *nodesRetireCommand) validate() error {
@@ -82,8 +85,29 @@ func nextRetirement(status rebalance.Status, names []string, now time.Time) reti
 	return retirement{empty: up}
 }
 
-var errLostVBuckets = errors.New("some vbuckets are lost, " +
-	"and a node that was failed over may have their data: add it back, or remove it yourself to accept the loss")
+var errLostVBuckets = fmt.Errorf("some vbuckets are lost, and a node that was failed over may have their data: add it back, or, %w",
+	rebalance.ErrLossNotAllowed)
+
+// isDown reports whether a node's engine is gone, so that its diverged changes can't be saved.
+func isDown(status client.Status, name string) bool {
+	return slices.ContainsFunc(status.Nodes, func(n rebalance.NodeStatus) bool { return n.Node == name && n.Gone() })
+}
+
+// refusal returns an error if removing the nodes would need a consent that the flags don't give. It
+// lets the command stop before it has changed anything.
+func (c *nodesRetireCommand) refusal(status client.Status, next retirement) error {
+	isPersistent := func(b rebalance.BucketStatus) bool { return b.Kind != rebalance.Ephemeral }
+	down := lists.Keep(slices.Concat(next.failOver, next.remove), func(name string) bool { return isDown(status, name) })
+	switch {
+	case c.AllowLoss:
+	case next.remove != nil && hasLostVBuckets(status):
+		return errLostVBuckets
+	case !c.AllowDown && len(down) > 0 && slices.ContainsFunc(status.Buckets, isPersistent):
+		return fmt.Errorf("%s is down, so any changes that only it has can't be saved: start it, or, %w",
+			down[0], rebalance.ErrLossNotAllowed)
+	}
+	return nil
+}
 
 // warnOfUnknownNames warns about names that are not members. They are not an error, because an
 // interrupted script may repeat the command after the nodes have been retired.
@@ -112,11 +136,9 @@ func (c *nodesRetireCommand) check(s streams) int {
 		// A real retirement waits for minDowntime in case a node is only restarting. A check
 		// needn't, so pass a time at which that wait is over.
 		next := nextRetirement(status.Status, c.Names, time.Now().Add(minDowntime))
-		var err error
-		if next.failOver != nil {
+		err := c.refusal(status, next)
+		if err == nil && next.failOver != nil {
 			_, err = api.CheckFailover(ctx, rebalance.FailoverRequest{Nodes: next.failOver})
-		} else if next.remove != nil && hasLostVBuckets(status) {
-			err = errLostVBuckets
 		}
 		if err != nil {
 			return []string{err.Error()}
@@ -166,8 +188,10 @@ func (c *nodesRetireCommand) run(s streams) int {
 		if step == 0 && exit == exitComplete {
 			c.warnOfUnknownNames(status.Members, s)
 		}
-		switch {
+		switch refusal := c.refusal(status, next); {
 		case exit != exitComplete:
+		case refusal != nil:
+			exit = c.status(&client.Problem{Code: client.CodeUnsafe, Text: refusal.Error()}, s)
 		case next.failOver != nil:
 			exit = (&failoverCommand{managerFlags: c.managerFlags, Nodes: next.failOver}).run(s)
 		case next.empty != nil && slices.Equal(next.empty, failedOn):
@@ -188,11 +212,10 @@ func (c *nodesRetireCommand) run(s streams) int {
 			printResult(s, c.JSON, map[string]any{"retired": c.Names, "changed": step > 0},
 				fixedText[map[string]any]("retired %s", advice.And(c.Names)))
 			return exitComplete
-		case hasLostVBuckets(status):
-			exit = c.status(errLostVBuckets, s)
 		default:
+			removal := rebalance.Removal{AllowLoss: c.AllowLoss || (c.AllowDown && isDown(status, next.remove[0]))}
 			exit = c.ask(s, func(ctx context.Context, api *client.Client) error {
-				if err := api.RemoveNode(ctx, next.remove[0]); !isOvertaken(err) {
+				if err := api.RemoveNodeWith(ctx, next.remove[0], removal); !isOvertaken(err) {
 					return err
 				}
 				steps++

@@ -81,7 +81,7 @@ func TestPlannedWorkWarnsOfTheWritesThatWillFail(t *testing.T) {
 	long.Only(t)
 	t.Parallel()
 	rc := newRecoveryCluster(t, 3)
-	rc.run("buckets create orders --vbuckets 6 --replicas 1")
+	rc.run("buckets create orders --vbuckets 8 --replicas 1")
 	rc.run("buckets create safe --vbuckets 2 --replicas 2")
 	rc.healthy()
 	assert.NotContains(t, rc.run("plan --remove n2 --bucket orders"), "warning")

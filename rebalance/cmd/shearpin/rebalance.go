@@ -42,6 +42,7 @@ type rebalanceCommand struct {
 	RebuildOnly bool     `help:"Only build the missing replicas, on the nodes that already have data."`
 	Force       bool     `help:"Start even if nodes lack memory or disk space for their new copies."`
 	AllowExpiry bool     `help:"Start even if moves would apply a bucket's maximum TTL to a default collection that outlives it."`
+	AllowLoss   bool     `help:"Recreate lost vbuckets empty."`
 	Detach      bool     `help:"Print the ID of the rebalance and return at once."`
 	Standalone  bool     `help:"Work without a running manager: open the store named in the --config file, rebalance, and close it. Replication stops at the end."`
 
@@ -107,6 +108,7 @@ func (c *rebalanceCommand) request() client.RebalanceRequest {
 	request.Force = c.Force
 	request.RebuildOnly = c.RebuildOnly
 	request.AllowExpiry = c.AllowExpiry
+	request.AllowLoss = c.AllowLoss
 	return request
 }
 

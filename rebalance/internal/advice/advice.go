@@ -179,23 +179,20 @@ func Lost(failedOver string) Advice {
 // GiveUp advises accepting that some vbuckets have lost all their data, so that they can be
 // recreated empty. The alternative is [Lost], which advises getting the data back from a
 // failed-over node.
-func GiveUp(failedOver string) Advice {
-	return Advice{
-		"Or accept the loss: the next rebalance recreates the lost vbuckets empty; except for a cache, first remove the failed-over nodes",
-		command("nodes remove", failedOver),
-	}
+func GiveUp() Advice {
+	return Advice{"Or accept the loss, and recreate the lost vbuckets empty", command("rebalance", "--allow-loss")}
 }
 
 // LostReturned advises a rebalance to recover lost vbuckets. It applies once the failed-over nodes
 // that may still hold their data have been added back.
 func LostReturned() Advice {
-	return Advice{
-		"Recover the lost vbuckets from the nodes that were added back; any that are not found are recreated empty", command("rebalance"),
-	}
+	return Advice{"Recover the lost vbuckets from the nodes that were added back", command("rebalance")}
 }
 
 // LostForGood is for a vbucket whose data cannot be on any node.
-func LostForGood() Advice { return Advice{"Recreate the vbucket, empty", command("rebalance")} }
+func LostForGood() Advice {
+	return Advice{"Accept the loss, and recreate the lost vbuckets empty", command("rebalance", "--allow-loss")}
+}
 
 // Emptied advises restoring from a backup the vbuckets that were recreated empty after a data loss.
 // The vbuckets are given as ranges of IDs, such as "0-15".

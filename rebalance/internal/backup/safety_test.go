@@ -268,7 +268,7 @@ func TestSeedNodeOfAnotherClusterIsNeitherBackedUpNorOverwritten(t *testing.T) {
 		})
 		require.NoError(w, err)
 		defer func() { require.NoError(w, other.Close(w.Context())) }()
-		require.NoError(w, other.CreateBucket(w.Context(), rebalance.BucketConfig{Name: "orders", VBuckets: 6}))
+		require.NoError(w, other.CreateBucket(w.Context(), rebalance.BucketConfig{Name: "orders", VBuckets: 6, AnyVBuckets: true}))
 
 		mixed := w.access("orders")
 		mixed.Nodes.Seeds = []string{addrOf("stranger"), addrOf("n0")}

@@ -85,7 +85,8 @@ const managerAddr = "127.0.0.1:8091"
 func addrOf(node string) string { return node + ":11210" }
 
 func (w *world) createBucket(name string, vbuckets int) {
-	require.NoError(w, w.cluster.CreateBucket(w.Context(), rebalance.BucketConfig{Name: name, VBuckets: vbuckets, Replicas: 1}))
+	require.NoError(w, w.cluster.CreateBucket(w.Context(),
+		rebalance.BucketConfig{Name: name, VBuckets: vbuckets, AnyVBuckets: true, Replicas: 1}))
 	w.clients[name] = kvclient.New(kvclient.Options{Bucket: name, Seeds: []string{addrOf("n0")}, Dial: w.network.Dialer("client")})
 	w.Cleanup(w.clients[name].Close)
 }

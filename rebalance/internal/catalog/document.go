@@ -50,6 +50,7 @@ const (
 //     address has changed doesn't answer. A restored bucket then stays held, which means that the
 //     manager doesn't change it, until an operator corrects the address.
 //   - Configured is as old as Members, so later changes of the configuration are applied again.
+//   - Rejoining only makes the removal of a node look for changes to save.
 //   - Moved only gives the maps another revision.
 //   - FormerEngines may have an address that is in use again. But an engine is only demoted in a
 //     bucket that isn't held, and only if no member has its address or its identity.
@@ -78,6 +79,10 @@ type ClusterDocument struct {
 	// names a member and a bucket in which it has been used. When the permission ends altogether,
 	// the member's entries are removed.
 	Discarded []discarded `json:"discarded,omitempty"`
+	// Rejoining lists the buckets in which a member that an operator has added back may still have
+	// diverged copies from before its failover. A rebalance that includes the member ends the
+	// entry.
+	Rejoining []rejoining `json:"rejoining,omitempty"`
 	// FormerAgents lists the agents that have not been notified yet that their node no longer uses
 	// them.
 	FormerAgents []FormerAgent `json:"former_agents,omitempty"`

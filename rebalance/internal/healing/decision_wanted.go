@@ -178,6 +178,7 @@ func (d *decision) offerRebalance() {
 	offer := func(keep, remove []string) {
 		s := &step{kind: rebalanceStep, nodes: keep, save: g.names(func(m member) bool { return m.isActive && d.mayDiscard(m) })}
 		s.order = rebalancer.Order{Kind: rebalancer.Reconciliation, Request: cluster.Request{Keep: keep, Remove: remove}, Discard: s.save}
+		s.order.Abandoned = g.names(func(m member) bool { return !m.isWanted && m.isDead() })
 		d.offer(s)
 	}
 	switch inTheWay := lists.Intersect(leaving, g.names(func(m member) bool { return m.isInTheWay })); {
@@ -226,7 +227,7 @@ func (d *decision) offerRemovals() {
 			// rebuilt.
 			d.waitf("%s has yet to leave", m.Name)
 		case missing != "":
-			d.askConsent(fmt.Errorf("%s may have writes that the cluster lacks: %s", m.Name, missing), "RemoveNode")
+			d.askConsent(fmt.Errorf("%s may have writes that the cluster lacks: %s", m.Name, missing), "RemoveNodeWith and AllowLoss")
 		case m.isInTheWay, m.isDead():
 			d.offer(&step{kind: removeStep, nodes: []string{m.Name}})
 		default:
@@ -309,7 +310,6 @@ func (d *decision) explain(s *step, state string) {
 // in err. It returns "" if err is not a refusal that protects data.
 func consentFor(k kind, err error) string {
 	isDiverged := errors.Is(err, diverged.ErrCannotSave) || errors.As(err, new(*cluster.DivergedCopies))
-	lost, isLost := errors.AsType[*cluster.LostVBuckets](err)
 	unsafe := []cluster.AutoFailoverRefusal{
 		cluster.RefusedNoCopy, cluster.RefusedDurableMajority,
 		cluster.RefusedIncompleteCopy, cluster.RefusedStaleCopy, cluster.RefusedConflict,
@@ -318,13 +318,11 @@ func consentFor(k kind, err error) string {
 	case k == failoverStep && slices.Contains(unsafe, cluster.RefusalOf(err)):
 		return "Failover with AllowUnsafe"
 	case isDiverged && k == removeStep:
-		return "RemoveNode"
+		return "RemoveNodeWith and AllowLoss"
 	case isDiverged:
 		return "AddBack with DiscardDiverged"
-	case isLost && len(lost.FailedOver) == 0:
-		return "Rebalance"
-	case isLost:
-		return "RemoveNode for any failed-over node, and then Rebalance"
+	case errors.As(err, new(*cluster.LostVBuckets)):
+		return "Rebalance with AllowLoss"
 	case errors.As(err, new(*cluster.HalfBuilt)):
 		return "Promote"
 	case errors.Is(err, cluster.ErrCopiesInDoubt):

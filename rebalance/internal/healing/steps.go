@@ -274,5 +274,5 @@ func (s *Service) command(ctx context.Context, next *step) (*orchestrator.Run, e
 	case addBackStep:
 		return nil, control.AddBack(ctx, name, func(*cluster.Member) {})
 	}
-	return nil, control.RemoveNode(ctx, name)
+	return nil, control.RemoveUnwanted(ctx, name)
 }

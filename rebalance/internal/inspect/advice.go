@@ -271,7 +271,7 @@ func adviceForMissingCopies(
 	switch {
 	case len(ways) > 0:
 	case lost && len(failedOver) > 0:
-		ways = remedies(advice.Lost(failedOver[0]), advice.GiveUp(failedOver[0]))
+		ways = remedies(advice.Lost(failedOver[0]), advice.GiveUp())
 	case returned:
 		ways = remedies(advice.LostReturned())
 	case lost && !held:

@@ -113,7 +113,7 @@ func TestTheStatusAdvisesTheNextStepAfterAFailover(t *testing.T) {
 		},
 		"it may be up": {vbmap.Map{{"n9", "n0"}}, []string{"n0", "n1"}, cluster.NodeUnknown, false, ""},
 		"the node may have what is lost": {
-			lost, []string{"n0", "n1"}, cluster.NodeDown, true, "shearpin add-back n9shearpin nodes remove n9",
+			lost, []string{"n0", "n1"}, cluster.NodeDown, true, "shearpin add-back n9shearpin rebalance --allow-loss",
 		},
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -310,7 +310,7 @@ func (f *vbucketFacts) fullestFirst(nodes []string) []cluster.ExplainedCopy {
 // recoveryAdvice returns how to bring back a vbucket without any data.
 func (f *vbucketFacts) recoveryAdvice() []cluster.Remedy {
 	if len(f.failedOver) > 0 {
-		return remedies(advice.Lost(f.failedOver[0]), advice.GiveUp(f.failedOver[0]))
+		return remedies(advice.Lost(f.failedOver[0]), advice.GiveUp())
 	}
 	return remedies(advice.LostForGood())
 }

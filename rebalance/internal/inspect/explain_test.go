@@ -94,7 +94,7 @@ func TestExplainFindsEachProblemOfAVBucketAndItsRemedy(t *testing.T) {
 				f.heldFor(&cluster.NoData{VB: 1})
 			},
 			found: map[cluster.FindingCode][]string{
-				cluster.FoundHeld: {"shearpin add-back 'n 1'", "shearpin nodes remove 'n 1'"}, cluster.FoundInPlace: nil,
+				cluster.FoundHeld: {"shearpin add-back 'n 1'", "shearpin rebalance --allow-loss"}, cluster.FoundInPlace: nil,
 			}, lost: true,
 		},
 		"a copy is not what it should be": {

@@ -364,6 +364,11 @@ func (p *process) repair(ctx context.Context, request Request, bucket string, aw
 		_ = p.Staleness.CheckForRival(ctx, bucket, doc.Servers[:min(1, len(doc.Servers))])
 	}
 	options.Replaced = settings.NamesOf(p.Members.FailedOver())
+	for _, erasure := range p.Eraser.Left() {
+		if erasure.Bucket == bucket && !erasure.Deleted {
+			options.Flushing = append(options.Flushing, erasure.Nodes...)
+		}
+	}
 	result := p.Bucket(ctx, bucket, options)
 	for node, vbs := range result.Demoted {
 		p.Demotions.Publish(catalog.Failback{Node: node, Bucket: bucket, VBuckets: vbs})

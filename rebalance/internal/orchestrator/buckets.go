@@ -117,6 +117,12 @@ func (c *Control) createEverywhere(ctx context.Context, config cluster.BucketCon
 	if err != nil {
 		return err
 	}
+	// The number of vbuckets can only be refused now, because a bucket whose documents are already
+	// on the nodes has to keep its number.
+	if len(used) == 0 && !config.AnyVBuckets && !settings.IsUsualVBuckets(config.VBuckets) {
+		return settings.WrongBucketSize(config)
+	}
+	config.AnyVBuckets = false // it isn't a setting of the bucket
 	asked := config
 	if config, err = c.Creator.KeepSettings(ctx, lists.Exclude(names, made...), asked); err != nil {
 		return err
@@ -479,9 +485,6 @@ func (c *Control) oversizedQuotas(ctx context.Context, doc store.BucketDoc, quot
 // get a warning when they choose such a setting, and the status repeats it for as long as it
 // applies.
 
-// hashedVBuckets is how many vbuckets clients can tell apart: their hash of a key has 15 bits.
-const hashedVBuckets = 1 << 15
-
 // limitsOf returns a bucket's limitations, in one sentence each. The last argument lists the nodes
 // whose KV engines refuse durable writes because of the bucket's number of replicas.
 func limitsOf(vbuckets, replicas int, strict []string) (limits []string) {
@@ -490,8 +493,8 @@ func limitsOf(vbuckets, replicas int, strict []string) (limits []string) {
 			"JVM clients (Java, Kotlin, Scala) and other clients won't find each other's documents: "+
 				"the number of vbuckets, %d, is not a power of two", vbuckets))
 	}
-	if vbuckets > hashedVBuckets {
-		limits = append(limits, fmt.Sprintf("only the first %d of %d vbuckets get documents", hashedVBuckets, vbuckets))
+	if vbuckets > settings.HashedVBuckets {
+		limits = append(limits, fmt.Sprintf("only the first %d of %d vbuckets get documents", settings.HashedVBuckets, vbuckets))
 	}
 	if len(strict) > 0 {
 		limits = append(limits, fmt.Sprintf("%s: durable writes to vbuckets with %d replicas are refused until the KV engine is restarted",

@@ -80,7 +80,8 @@ func (o *orchestrator) removeNodes(ctx context.Context, order rebalancer.Order) 
 			if err := o.awaitNewBuckets(ctx); err != nil {
 				return struct{}{}, err
 			}
-			return struct{}{}, o.removeNode(ctx, name)
+			save := func() error { return o.saveOldCopies(ctx, name, cluster.Removal{AllowLoss: order.AllowLoss}) }
+			return struct{}{}, o.removeNode(ctx, name, save)
 		})
 		if err == nil || errors.Is(err, cluster.ErrUnknownNode) {
 			continue

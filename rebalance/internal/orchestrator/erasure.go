@@ -17,6 +17,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
 	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 	"github.com/shearpin/shearpin/rebalance/store"
+	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
 // A flush or deletion only begins if every node that may be serving the bucket answers. Such a node
@@ -124,6 +125,9 @@ func (e *erasure) erase(ctx context.Context) error {
 	if err := errors.Join(e.Janitor.Repairer.Forget(ctx, e.bucket), e.Buckets.Findings.Forget(ctx, e.doc, e.deletes)); err != nil {
 		log.Warn("losses_not_forgotten", "err", err)
 	}
+	if err := e.placeLost(ctx); err != nil {
+		log.Warn("lost_vbuckets_not_recreated", "err", err)
+	}
 	e.Mirror.Share(ctx)
 	failed := e.eraseOn(ctx, members)
 	failed = e.eraseOn(ctx, e.stillServing(serving, failed))
@@ -146,6 +150,22 @@ func (e *erasure) erase(ctx context.Context) error {
 		e.Events.Publish(cluster.BucketFlushed{Bucket: e.bucket, At: time.Now()})
 	}
 	return errors.Join(unfinished, e.Workers.Start(ctx, e.bucket, e.doc.Servers))
+}
+
+// placeLost gives each lost vbucket of a flushed bucket a place for its active, where the flush
+// recreates it. That needs no further consent, because its documents are to be deleted anyway.
+func (e *erasure) placeLost(ctx context.Context) error {
+	servers := lists.Intersect(e.doc.Servers, settings.NamesOf(e.Members.Active()))
+	if e.deletes || len(servers) == 0 || lostIn(e.doc) == nil {
+		return nil
+	}
+	_, err := e.Buckets.Update(ctx, e.bucket, func(doc *store.BucketDoc) error {
+		for i, vb := range lostIn(*doc) {
+			doc.Map[vb] = vbmap.Chain{servers[i%len(servers)]}.Aligned(len(doc.Map[vb]))
+		}
+		return nil
+	})
+	return err
 }
 
 // eraseOn makes one attempt on each of the nodes, and returns those on which it has failed.

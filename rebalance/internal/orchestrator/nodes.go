@@ -90,11 +90,6 @@ func (e nameTaken) Is(target error) bool {
 	return target == cluster.ErrExists || target == cluster.ErrInvalidSetting
 }
 
-// RemoveNode implements Cluster.RemoveNode.
-func (c *Control) RemoveNode(ctx context.Context, name string) error {
-	return c.Exclusively(ctx, func(ctx context.Context) error { return c.removeNode(ctx, name) })
-}
-
 // warmUpInterval is the time between two attempts to add back a node that is loading its buckets.
 const warmUpInterval = 500 * time.Millisecond
 
@@ -146,6 +141,9 @@ func (c *Control) addBack(ctx context.Context, name string, edit func(*cluster.M
 		}
 		if returns && !slices.ContainsFunc(docs, uncovered) {
 			doc.Healing.EndRebuild(time.Now(), name+" was added back, so the replicas are left to the next rebalance")
+		}
+		if returns {
+			doc.SetRejoining(name, docs)
 		}
 		doc.Healing.EndReturn(name)
 		doc.AddBack(i)
@@ -313,107 +311,4 @@ func (c *Control) Promote(ctx context.Context, bucket string, vb uint16, node st
 func (c *Control) PromoteKept(ctx context.Context, bucket string, request cluster.KeptPromotion) (cluster.Divergence, error) {
 	promote := func(ctx context.Context) (any, error) { return c.Janitor.PromoteKept(ctx, bucket, request) }
 	return actors.Call[cluster.Divergence](ctx, c.orchestrator(), operationCall{work: promote})
-}
-
-// removeNode removes a node from the cluster. No other operation may be running.
-func (c *Control) removeNode(ctx context.Context, name string) error {
-	if err := c.dropDuplicateName(ctx, name); err != nil {
-		return err
-	}
-	docs, err := c.Buckets.List(ctx)
-	if err != nil {
-		return err
-	}
-	if i := slices.IndexFunc(docs, func(doc store.BucketDoc) bool { return catalog.Needs(doc, name) }); i >= 0 {
-		return &cluster.NodeInUseError{Node: name, Bucket: docs[i].Name}
-	}
-	if err := c.checkFindings(ctx, []string{name}); err != nil {
-		return err
-	}
-	if err := c.Unknown.CheckRemoval(ctx, name); err != nil {
-		return err
-	}
-	if node, ok := c.Members.Get(name); ok && c.Guard.Problem(nodes.Leave, "", name) == nil {
-		c.Engines.Release(ctx, node)
-	}
-	err = c.Members.Change(ctx, func(doc *catalog.ClusterDocument) error {
-		i, err := doc.Known(name)
-		if err != nil {
-			return err
-		}
-		doc.SetAgent(name, doc.Members[i].Agent, "")
-		doc.Members = slices.Delete(doc.Members, i, i+1)
-		doc.Healing.Leaving.Nodes = lists.Exclude(doc.Healing.Leaving.Nodes, name)
-		doc.Healing.EndReturn(name)
-		return nil
-	})
-	if err == nil {
-		c.Retirer.DismissAgents(ctx)
-		c.Engines.Forget(name)
-		c.log.Info("node_removed", "node", name)
-	}
-	return err
-}
-
-// dropDuplicateName prepares the removal of a member whose address leads to the same KV engine as
-// that of another, active member. In all buckets, it replaces the given name with the other
-// member's name. It does nothing if there is no such member.
-func (c *Control) dropDuplicateName(ctx context.Context, name string) error {
-	var names *cluster.TwoNamesError
-	if !errors.As(c.Guard.Problem(nodes.Look, "", name), &names) {
-		return nil
-	}
-	stays := lists.Exclude(names.Nodes, name)[0]
-	if member, _ := c.Members.Member(stays); member.Membership != cluster.Active {
-		return nil
-	}
-	docs, err := c.Buckets.List(ctx)
-	if err != nil {
-		return err
-	}
-	for _, doc := range docs {
-		if catalog.Needs(doc, name) {
-			if err := c.mergeNames(ctx, doc.Name, name, stays); err != nil {
-				return err
-			}
-		}
-	}
-	return nil
-}
-
-// mergeNames renames a node in a bucket's list of servers and in its maps, from the name gone to
-// the name stays. It is used when both names turn out to lead to the same KV engine.
-func (c *Control) mergeNames(ctx context.Context, bucket, gone, stays string) error {
-	_, err := c.Buckets.Update(ctx, bucket, func(doc *store.BucketDoc) error {
-		rename := func(node string) string {
-			if node == gone {
-				return stays
-			}
-			return node
-		}
-		servers := slices.Clone(doc.Servers)
-		for i, server := range servers {
-			servers[i] = rename(server)
-		}
-		doc.Servers = lists.Union(servers)
-		for _, m := range []vbmap.Map{doc.Map, doc.Target} {
-			for vb, chain := range m {
-				if !chain.Contains(gone) {
-					continue
-				}
-				merged := vbmap.Chain{rename(chain.Active())}
-				for _, replica := range chain.Replicas() {
-					if replica = rename(replica); !merged.Contains(replica) {
-						merged = append(merged, replica)
-					}
-				}
-				m[vb] = merged.Aligned(len(chain))
-			}
-		}
-		return nil
-	})
-	if err != nil {
-		return err
-	}
-	return c.Workers.Stop(ctx, bucket, gone)
 }

@@ -484,7 +484,7 @@ func newUnfinished(request rebalancer.Order, report cluster.Report) *unfinishedR
 	u := &unfinishedRebalance{
 		Keep: request.Keep, Buckets: request.Buckets, Graceful: request.Graceful,
 		Remove: request.Remove, Targets: maps.Clone(request.Targets),
-		First: request.First, Fruitless: request.Fruitless, Paused: request.Paused, AllowsLoss: request.AllowsLoss,
+		First: request.First, Fruitless: request.Fruitless, Paused: request.Paused, AllowsLoss: request.AllowLoss,
 		RebuildOnly: request.RebuildOnly, Leaving: request.Avoid.Leaving, Chosen: request.Chosen, RefusesExpiry: request.RefusesExpiry,
 	}
 	if plan := request.Plan; plan != nil {
@@ -520,8 +520,8 @@ func (u *unfinishedRebalance) order(report cluster.Report) rebalancer.Order {
 	if u.Chosen != nil {
 		order.Kind = rebalancer.KeepCopy
 		order.Chosen = u.Chosen
-		order.AllowsLoss = u.AllowsLoss
 	}
+	order.AllowLoss = u.AllowsLoss
 	return order
 }
 

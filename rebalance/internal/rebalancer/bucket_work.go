@@ -167,7 +167,7 @@ func (w *bucketWork) prepare(ctx context.Context) error {
 // have turned out to differ or to be unreadable, or the servers' collections have turned out to
 // conflict.
 func (w *bucketWork) recheck(plan move.Plan) error {
-	return cmp.Or(w.recheckFindings(plan), w.recheckCollections(plan))
+	return cmp.Or(w.recheckFindings(plan), w.recheckRebuild(plan), w.recheckCollections(plan))
 }
 
 // join adds the nodes that [bucketWork.joining] returns to the bucket's servers. It fails if the
@@ -384,6 +384,9 @@ func (w *bucketWork) finish(ctx context.Context) error {
 	if err := w.verify(ctx, doc, leaving); err != nil {
 		return err
 	}
+	if err := w.Members.Rejoined(ctx, w.name, doc.Servers); err != nil {
+		return err
+	}
 	if err := w.Janitor.AwaitInherited(ctx, doc, w.order.Graceful); err != nil {
 		return err
 	}
@@ -492,23 +495,29 @@ func (w *bucketWork) checkLost(ctx context.Context, lost *cluster.LostVBuckets) 
 		return nil
 	case kind == Return:
 		return lost
-	case kind != Reconciliation && len(lost.FailedOver) == 0:
-		// No failed-over node can bring the data back.
+	case w.order.AllowLoss, !kind.Balances() && len(lost.FailedOver) == 0:
 		return nil
 	}
 	config, err := w.Planner.Creator.Config(ctx, w.name)
 	if err != nil {
 		return err
 	}
-	mayRun := func(node string) bool { return !w.Health.Node(node).Gone() }
-	// The failover has already accepted the loss, and in two cases there is no point in waiting for
-	// the data. A bucket that deletes documents to free memory is just a cache. And an ephemeral
-	// bucket's data is gone if all failed-over nodes are down. (A node that turns out to have been
-	// merely unreachable keeps its copies, as diverged ones.)
-	if config.Eviction == cluster.AutoDelete || (config.Kind == cluster.Ephemeral && !slices.ContainsFunc(lost.FailedOver, mayRun)) {
+	// Consent is only needed for data that may still exist and matter. A persistent bucket's data
+	// may be on a disk that no member has any more.
+	isDispensable := func(node string) bool { return w.CanSpare(config, node) || slices.Contains(w.order.Abandoned, node) }
+	if config.Kind == cluster.Ephemeral && len(lists.Keep(lost.FailedOver, isDispensable)) == len(lost.FailedOver) {
 		return nil
 	}
 	return lost
+}
+
+// CanSpare reports whether a node's old copies of a bucket can be given up without consent. That is
+// so in a cache, and in an ephemeral bucket if the node's engine has exited. A node that is merely
+// unreachable may still have its copies.
+func (p *Parts) CanSpare(config cluster.BucketConfig, node string) bool {
+	healing := p.Members.Latest().Healing
+	hasExited := p.Health.Node(node).Problem == cluster.NodeRefused || slices.Contains(healing.Return(node).Emptied, config.Name)
+	return config.Eviction == cluster.AutoDelete || (config.Kind == cluster.Ephemeral && hasExited)
 }
 
 // recordPlan records how many moves the bucket needs, so that the next manager can tell how many

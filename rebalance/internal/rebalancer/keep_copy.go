@@ -8,6 +8,7 @@ import (
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/findings"
+	"github.com/shearpin/shearpin/rebalance/internal/move"
 	"github.com/shearpin/shearpin/rebalance/internal/planner"
 	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 	"github.com/shearpin/shearpin/rebalance/store"
@@ -198,7 +199,7 @@ func (w *bucketWork) prepareChoice(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if err := w.order.Chosen.CheckConsent(doc, found, w.order.AllowsLoss); err != nil {
+	if err := w.order.Chosen.CheckConsent(doc, found, w.order.AllowLoss); err != nil {
 		return err
 	}
 	vbs = slices.DeleteFunc(vbs, func(vb uint16) bool { return doc.Map[vb].Active() != node })
@@ -218,6 +219,20 @@ func (w *bucketWork) prepareChoice(ctx context.Context) error {
 func (p *Parts) CanSave(node string) bool {
 	_, isMember := p.Members.Get(node)
 	return isMember && !p.Health.Node(node).Gone()
+}
+
+// CheckRebuild returns an error if a [KeepCopy] would delete a replica on a node that is known to
+// have no room to rebuild it.
+func (p *Parts) CheckRebuild(bucket string, chosen Chosen) error {
+	for _, vb := range slices.Sorted(maps.Keys(chosen)) {
+		for _, node := range chosen[vb].Replicas() {
+			if why := p.Health.WhyNoRoom(node, bucket); why != "" {
+				return &cluster.NodeError{Node: node, Err: fmt.Errorf(
+					"its copy of vb %d would be deleted, and could not be rebuilt, because %s: make room first", vb, why)}
+			}
+		}
+	}
+	return nil
 }
 
 // acceptLosses handles the data loss that an operator has accepted by choosing a node's copies of
@@ -296,4 +311,13 @@ func (w *bucketWork) prepareReplacement(ctx context.Context, doc store.BucketDoc
 		}
 	}
 	return nil
+}
+
+// recheckRebuild repeats [Parts.CheckRebuild] just before a move of a [KeepCopy] deletes a replica.
+// The saved copies may have filled a disk.
+func (w *bucketWork) recheckRebuild(plan move.Plan) error {
+	if w.order.Kind != KeepCopy || len(plan.Drop) == 0 {
+		return nil
+	}
+	return w.CheckRebuild(w.name, Chosen{plan.VB: w.order.Chosen[plan.VB]})
 }

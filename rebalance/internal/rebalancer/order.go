@@ -129,14 +129,15 @@ type Order struct {
 	// Discard is only set for a [Reconciliation]. It lists the nodes whose diverged copies may be
 	// deleted, once their changes have been saved.
 	Discard []string
+	// Abandoned is also only set for a [Reconciliation]. It lists the nodes that are down, and that
+	// the caller no longer wants. Nothing waits for their copies of ephemeral buckets.
+	Abandoned []string
 	// Failbacks lists, by node and bucket, the replicas to promote to active. It is only set for
 	// the kinds [Failback] and [Handover].
 	Failbacks []catalog.Failback
-	// Chosen and AllowsLoss are for a [KeepCopy], which works on a single bucket. Chosen says which
-	// copies to keep. AllowsLoss means that the operator accepts the loss of documents: see the
-	// field AllowLoss of [cluster.CopyChoice].
-	Chosen     Chosen
-	AllowsLoss bool
+	// Chosen says which copies a [KeepCopy] keeps. That kind works on a single bucket, and takes
+	// AllowLoss from the [cluster.CopyChoice].
+	Chosen Chosen
 	// Targets are the maps to move to, by bucket, if an earlier rebalance has already chosen them.
 	Targets map[string]vbmap.Map
 	// These fields are set if this rebalance retries or continues an earlier one. First is the ID

@@ -35,6 +35,9 @@ type Options struct {
 	MustSave bool
 	// Replaced lists the nodes that were failed over earlier: see [Case].Replaced.
 	Replaced []string
+	// Flushing lists the nodes on which a flush of the bucket is unfinished. Their copies are
+	// expected to vanish.
+	Flushing []string
 	// ConnectTimeout, unless it is 0, is how long the run waits for a replication to connect. After
 	// that, the run reports the problem, and the replication keeps trying in the background.
 	ConnectTimeout time.Duration
@@ -233,10 +236,14 @@ func (p *poll) decideAll(ctx context.Context) []Decision {
 	p.readTTLs(ctx, nil)
 	decisions := make([]Decision, len(p.doc.Map))
 	handedOver, discardable := p.oldCopiesOn(ctx), p.discardable()
+	isPersistent := p.MayBeEphemeral == nil || !p.MayBeEphemeral(ctx, p.bucket)
 	p.decideEach(ctx, func(vb uint16) *Hold {
 		c := p.caseOf(vb)
 		c.Replaced = p.options.Replaced
 		c.HandedOver = handedOver
+		if active := c.Chain.Active(); c.Gaps[active].Forgot {
+			c.NeedsConsent = isPersistent && !slices.Contains(p.options.Flushing, active) && !p.known.WasEmpty(vb, active)
+		}
 		c.Discard, c.Reserved = discardable(vb), p.reservedNodes(p.bucket, vb)
 		decisions[vb] = Decide(c)
 		return decisions[vb].Hold

@@ -172,7 +172,7 @@ func (v *view) decideNoActive() (Decision, *Hold) {
 // decideWithoutData decides on a vbucket that has no active, and no data on any node of its current
 // or fast-forward chain. The caller passes the other servers that do have data.
 //
-// As a last resort, it creates an empty active on the node that the map names.
+// If no data can come back, it creates an empty active on the node that the map names.
 func (v *view) decideWithoutData(holders []string) (Decision, *Hold) {
 	returned := lists.Keep(lists.Exclude(v.handedOver, v.members()...), func(node string) bool { return v.copies[node].exists() })
 	old, hold := v.pick(returned, holders)
@@ -190,10 +190,10 @@ func (v *view) decideWithoutData(holders []string) (Decision, *Hold) {
 		return Decision{}, &Hold{Why: OrphanedData, Nodes: sorted(holders)}
 	case active == vbmap.Undefined:
 		return Decision{}, &Hold{Why: NoData}
-	case hasVanished && isAway:
-		// A node that has left for a planned stop may return with a copy. Mark the vbucket as lost
-		// by emptying its chain. Otherwise a repair would create an empty active on the chain's
-		// first node.
+	case hasVanished && (v.needsConsent || isAway):
+		// The data may come back, with a disk that wasn't mounted or a node that has left for a
+		// planned stop. So only an operator may have the vbucket recreated. Mark it as lost by
+		// emptying its chain, or a repair would create an empty active on the chain's first node.
 		return Decision{Chain: vbmap.Chain{}.Aligned(len(v.chain)), Again: true}, nil
 	}
 	return v.apply(active, v.chain)

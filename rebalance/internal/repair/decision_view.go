@@ -59,6 +59,9 @@ type Case struct {
 	// Refusing lists the nodes in Chain whose engines have refused to enable client traffic after a
 	// restart, and still haven't enabled it. Their replicas can't confirm any write.
 	Refusing []string
+	// NeedsConsent means that the vbucket had documents on disk, so that only an operator may have
+	// it recreated empty if all its copies vanish.
+	NeedsConsent bool
 	// Finding says which copies differ or are unreadable.
 	Finding findings.Finding
 	// Copies has an entry for every server that answered, even if it has no copy.
@@ -71,19 +74,20 @@ type Case struct {
 //   - The servers are sorted by preference: first those in the chain, then those in the
 //     fast-forward chain, and then the others by name.
 type view struct {
-	vb          uint16
-	chain       vbmap.Chain
-	fastForward vbmap.Chain
-	servers     []string
-	discard     []string
-	replaced    []string
-	handedOver  []string
-	reserved    []string
-	unneeded    []string
-	replaceable []string
-	unsaved     []string
-	refusing    []string
-	finding     findings.Finding
+	vb           uint16
+	chain        vbmap.Chain
+	fastForward  vbmap.Chain
+	servers      []string
+	discard      []string
+	replaced     []string
+	handedOver   []string
+	reserved     []string
+	unneeded     []string
+	replaceable  []string
+	unsaved      []string
+	refusing     []string
+	needsConsent bool
+	finding      findings.Finding
 	// superseded names a node whose copy has diverged after a restart, and is to be rebuilt.
 	// [view.decideUnadmitted] sets it, and hides that copy's data by putting an empty, dead copy in
 	// its place.
@@ -94,20 +98,21 @@ type view struct {
 
 func newView(c Case) *view {
 	v := &view{
-		vb:          c.VB,
-		chain:       c.Chain.Without(c.FailedOver...),
-		fastForward: c.FastForward.Without(c.FailedOver...),
-		discard:     c.Discard,
-		replaced:    c.Replaced,
-		handedOver:  c.HandedOver,
-		reserved:    c.Reserved,
-		unneeded:    c.Unneeded,
-		replaceable: c.Replaceable,
-		unsaved:     c.Unsaved,
-		refusing:    c.Refusing,
-		finding:     c.Finding,
-		gaps:        c.Gaps,
-		copies:      c.Copies,
+		vb:           c.VB,
+		chain:        c.Chain.Without(c.FailedOver...),
+		fastForward:  c.FastForward.Without(c.FailedOver...),
+		discard:      c.Discard,
+		replaced:     c.Replaced,
+		handedOver:   c.HandedOver,
+		reserved:     c.Reserved,
+		unneeded:     c.Unneeded,
+		replaceable:  c.Replaceable,
+		unsaved:      c.Unsaved,
+		refusing:     c.Refusing,
+		needsConsent: c.NeedsConsent,
+		finding:      c.Finding,
+		gaps:         c.Gaps,
+		copies:       c.Copies,
 	}
 	gone := func(node string) bool { return slices.Contains(c.FailedOver, node) }
 	if len(c.FailedOver) > 0 {

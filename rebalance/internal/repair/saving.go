@@ -123,12 +123,10 @@ func (r *Repairer) Save(ctx context.Context, doc store.BucketDoc, node string, w
 		return engineconn.NodesError("query", p.silent)
 	}
 	var tails []workercmd.Tail
-	isHandedOver := slices.Contains(run.handedOver(), node)
 	for vb, chain := range run.doc.Map {
-		if !differs[vb] || (isHandedOver && len(chain.Members()) == 0) {
-			// Skip the copy if the active has all its data. Also skip it if the node is back from a
-			// planned stop and the vbucket has no copies in the map, because this copy will be
-			// reused as the active.
+		if !differs[vb] || len(chain.Members()) == 0 {
+			// Skip the copy if the active has all its data. Also skip it if the vbucket is lost,
+			// because the copy becomes the active if the node returns.
 			continue
 		}
 		copies := p.caseOf(uint16(vb)).Copies

@@ -165,11 +165,13 @@ func Check(c cluster.Config) (cluster.Config, error) {
 }
 
 const (
-	// MaxVBuckets is the most vbuckets that a new bucket may have, because Couchbase's engine
-	// accepts no more. An existing bucket may have one more, if it was created on nodes that are
-	// embedded in a Go program.
+	// MaxVBuckets is the most vbuckets that Couchbase's engine accepts. An existing bucket may have
+	// one more, if it was created on nodes that are embedded in a Go program.
 	MaxVBuckets      = 65535
 	existingVBuckets = MaxVBuckets + 1
+
+	// HashedVBuckets is how many vbuckets clients can tell apart: their hash of a key has 15 bits.
+	HashedVBuckets = 1 << 15
 
 	MaxReplicas = 3
 )
@@ -194,9 +196,16 @@ func wrongCount(key string, n, least, most int) WrongKey {
 	return WrongKey{Key: key, Value: strconv.Itoa(n), Allowed: fmt.Sprintf("%d to %d", least, most), counts: true}
 }
 
-// WrongBucketSize returns the error for an impossible number of vbuckets.
+// UsualVBuckets describes the numbers that [IsUsualVBuckets] accepts.
+const UsualVBuckets = "a power of two up to 32768"
+
+// IsUsualVBuckets reports whether all clients agree on a key's vbucket if a bucket has n vbuckets,
+// and can use all of them. JVM clients mask the key's hash, while the others take its remainder.
+func IsUsualVBuckets(n int) bool { return n > 0 && n <= HashedVBuckets && n&(n-1) == 0 }
+
+// WrongBucketSize returns the error for a number of vbuckets that a new bucket can't have.
 func WrongBucketSize(b cluster.BucketConfig) error {
-	return wrongCount("vbuckets", b.VBuckets, 1, MaxVBuckets).in(b)
+	return WrongKey{Key: "vbuckets", Value: strconv.Itoa(b.VBuckets), Allowed: UsualVBuckets, counts: true}.in(b)
 }
 
 // CheckNewBucket rejects a bucket name that Couchbase's engine doesn't accept. Don't apply it to

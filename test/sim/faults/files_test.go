@@ -188,7 +188,7 @@ func TestADownloadThatHangsIsLeftRunningAndCounted(t *testing.T) {
 		assert.Len(w.t, w.running(target), 1, "it is not released, and no second one was started")
 
 		require.NoError(w.t, w.manager.CreateBucket(w.t.Context(), rebalance.BucketConfig{
-			Name: "more", VBuckets: 3, Eviction: rebalance.FullEviction, Copy: rebalance.CopyFiles,
+			Name: "more", VBuckets: 4, Eviction: rebalance.FullEviction, Copy: rebalance.CopyFiles,
 		}))
 		_, err = w.manager.EditBucket(w.t.Context(), "more", rebalance.BucketEdit{Replicas: new(2)})
 		require.NoError(w.t, err)

@@ -141,7 +141,7 @@ func (w *world) enter(words []string) string {
 	case words[0] == "nodes" && words[1] == "add":
 		err = w.manager.AddNode(ctx, w.node(words[2]))
 	case words[0] == "nodes" && words[1] == "remove":
-		err = w.manager.RemoveNode(ctx, words[2])
+		err = w.manager.RemoveNodeWith(ctx, words[2], rebalance.Removal{AllowLoss: flagged})
 	case words[0] == "buckets": // edit NAME --quota SIZE
 		mib, unreadable := strconv.ParseInt(strings.TrimSuffix(words[4], "MiB"), 10, 64)
 		require.NoError(w.t, unreadable)
@@ -276,6 +276,8 @@ func (w *world) rebalance(ctx context.Context, flags ...string) error {
 	case len(flags) == 0:
 	case flags[0] == "--rebuild-only":
 		request.RebuildOnly = true
+	case flags[0] == "--allow-loss":
+		request.AllowLoss = true
 	case flags[0] == "--keep":
 		request.Keep = strings.Split(flags[1], ",")
 	default:

@@ -361,6 +361,7 @@ func (j *Job) createBucket(ctx context.Context, b plannedBucket) (err error) {
 		_, err = j.Manager.DeleteBucket(ctx, b.Name, client.Erase{Confirm: true})
 	}
 	if err == nil && (b.existing == nil || b.replaces) {
+		b.AnyVBuckets = b.VBuckets != 0 && !defaults.IsUsualVBuckets(b.VBuckets)
 		_, err = j.Manager.CreateBucket(ctx, b.Bucket)
 	}
 	if err == nil && b.QuotaBytes != 0 {

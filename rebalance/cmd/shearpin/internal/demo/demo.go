@@ -142,7 +142,8 @@ func (d *Demo) run(ctx context.Context, seen *observations) error {
 	d.eventLog = readLog(ctx, d.deployment.events)
 	defer d.recordEventLog(ctx, seen)
 	if err := d.deployment.createBucket(ctx, rebalance.BucketConfig{
-		Name: bucket, VBuckets: d.opts.VBuckets, Replicas: d.opts.Replicas, QuotaBytes: d.opts.quota(),
+		AnyVBuckets: true, // only the demo's own client uses the bucket
+		Name:        bucket, VBuckets: d.opts.VBuckets, Replicas: d.opts.Replicas, QuotaBytes: d.opts.quota(),
 	}); err != nil {
 		return err
 	}

@@ -99,7 +99,8 @@ func (mp *multiProcess) open(ctx context.Context) (err error) {
 
 func (mp *multiProcess) createBucket(ctx context.Context, config rebalance.BucketConfig) error {
 	_, err := mp.client.CreateBucket(ctx, client.Bucket{
-		Name: config.Name, VBuckets: config.VBuckets, Replicas: &config.Replicas, QuotaBytes: config.QuotaBytes,
+		AnyVBuckets: config.AnyVBuckets,
+		Name:        config.Name, VBuckets: config.VBuckets, Replicas: &config.Replicas, QuotaBytes: config.QuotaBytes,
 	})
 	return err
 }

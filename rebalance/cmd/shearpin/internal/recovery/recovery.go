@@ -76,8 +76,8 @@ func Answering(ctx context.Context, dialer *resolve.Dialer, lost, members []reba
 //  2. It corrects the vbucket maps to match the copies that the survivors really have.
 //  3. It fails over all other nodes, and removes them from the cluster.
 //
-// Vbuckets without a surviving copy are recreated empty by the next rebalance. It is safe to call
-// Run again, as long as no manager has used the new store.
+// Vbuckets without a surviving copy are recreated empty by a rebalance that allows the loss. It is
+// safe to call Run again, as long as no manager has used the new store.
 func Run(ctx context.Context, config rebalance.Config, old store.Store, survivors []string) (err error) {
 	buckets, err := Forecast(ctx, config, old, survivors)
 	if err != nil {
@@ -110,7 +110,8 @@ func Run(ctx context.Context, config rebalance.Config, old store.Store, survivor
 		}
 	}
 	for _, node := range lost {
-		if err := whenIdle(ctx, cluster, func() error { return cluster.RemoveNode(ctx, node.Name) }); err != nil {
+		remove := func() error { return cluster.RemoveNodeWith(ctx, node.Name, rebalance.Removal{AllowLoss: true}) }
+		if err := whenIdle(ctx, cluster, remove); err != nil {
 			return err
 		}
 	}

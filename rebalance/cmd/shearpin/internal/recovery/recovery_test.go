@@ -99,7 +99,8 @@ func (c *testCluster) eachActive(bucket string, do func(engine *kv.Client, vb ui
 
 func (c *testCluster) create(bucket string, replicas int) {
 	require.NoError(c.t,
-		c.manager.CreateBucket(c.t.Context(), rebalance.BucketConfig{Name: bucket, VBuckets: vbuckets, Replicas: replicas}))
+		c.manager.CreateBucket(c.t.Context(),
+			rebalance.BucketConfig{Name: bucket, VBuckets: vbuckets, AnyVBuckets: true, Replicas: replicas}))
 	c.eachActive(bucket, func(engine *kv.Client, vb uint16) {
 		_, err := engine.Set(c.t.Context(), vb, "key", []byte("value"), 0, 0, 0)
 		require.NoError(c.t, err)
@@ -141,7 +142,7 @@ func (c *testCluster) recover(forecast map[string]Bucket) (count int) {
 	require.NoError(c.t, Run(c.t.Context(), c.config, c.old, c.survivors))
 	c.config.Nodes = nil
 	c.open(c.config)
-	c.rebalance()
+	c.complete(c.manager.Rebalance(c.t.Context(), rebalance.Request{AllowLoss: true}))
 	status, err := c.manager.Status(c.t.Context())
 	require.NoError(c.t, err)
 	require.Len(c.t, status.Members, len(c.survivors))

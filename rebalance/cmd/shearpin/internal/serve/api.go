@@ -112,7 +112,7 @@ func (m *Manager) routes() []route {
 			return m.cluster.Members(ctx)
 		})),
 		create("/nodes", quick, withBody(m.addNode)),
-		change("DELETE", "/nodes/{name}", long, withoutBody(m.removeNode)),
+		change("DELETE", "/nodes/{name}", long, withBody(m.removeNode)),
 		change("POST", "/nodes/{name}/add-back", long, withBody(m.addBack)),
 		change("PATCH", "/nodes/{name}", long, withBody(m.editNode)),
 		change("PATCH", "/nodes", long, withBody(m.editNodes)),

@@ -78,8 +78,8 @@ func checkEdit(edit rebalance.NodeEdit) error {
 	return cmp.Or(given("addr", &edit.Addr), given("agent", edit.Agent), given("external", edit.External))
 }
 
-func (m *Manager) removeNode(ctx context.Context, r *http.Request) (struct{}, error) {
-	return struct{}{}, m.cluster.RemoveNode(ctx, r.PathValue("name"))
+func (m *Manager) removeNode(ctx context.Context, r *http.Request, removal rebalance.Removal) (struct{}, error) {
+	return struct{}{}, m.cluster.RemoveNodeWith(ctx, r.PathValue("name"), removal)
 }
 
 // member looks a node up in the store. It returns the zero Member for an unknown node.

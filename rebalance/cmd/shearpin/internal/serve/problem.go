@@ -28,6 +28,7 @@ var kinds = []struct {
 	{as[*rebalance.AbortRefused], http.StatusConflict, client.CodeNotAborted},
 	{matches(rebalance.ErrNotRunning), http.StatusConflict, client.CodeNotRunning},
 	{matches(rebalance.ErrNoNodesLeft), http.StatusConflict, client.CodeNoNodesLeft},
+	{matches(rebalance.ErrLossNotAllowed), http.StatusConflict, client.CodeUnsafe},
 	{as[*rebalance.UnsafeFailover], http.StatusConflict, client.CodeUnsafe},
 	{matches(rebalance.ErrMayBeServing), http.StatusConflict, client.CodeUnsafe},
 	{as[*rebalance.StillServing], http.StatusConflict, client.CodeUnsafe},

@@ -18,6 +18,7 @@ func requestOf(in client.RebalanceRequest) (rebalance.Request, error) {
 	request := rebalance.Request{Keep: in.Keep, Buckets: in.Buckets, Plan: in.Plan, Force: in.Force, Remove: in.Remove}
 	request.RebuildOnly = in.RebuildOnly
 	request.AllowExpiry = in.AllowExpiry
+	request.AllowLoss = in.AllowLoss
 	if in.RebuildOnly && (in.Plan != nil || len(in.Keep)+len(in.Remove)+len(in.Add) > 0) {
 		return request, &web.FieldError{Field: "rebuild_only", Value: true, Why: "cannot be combined with add, keep, remove or plan"}
 	}

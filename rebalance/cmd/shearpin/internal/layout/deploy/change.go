@@ -31,7 +31,7 @@ func (pl Planner) ChangePlan() *Plan {
 	}
 	pl.join(p, pl.Named(change.Joining))
 	if old := leavingNames(pl.WithoutSuccessor()); old != "" && !change.AllLost() {
-		p.add("Take out "+old, onManager("shearpin nodes retire", old))
+		p.add("Take out "+old, onManager("retire_nodes", old))
 	}
 	if pl.Managers > 1 {
 		pl.changeEtcd(p)
@@ -40,9 +40,14 @@ func (pl Planner) ChangePlan() *Plan {
 		p.clearMachine(l)
 	}
 	pl.changeManagers(p)
-	p.rebalance()
+	if change.Recovery == nil {
+		p.rebalance()
+	} else { // the operator has accepted the forecast of the losses
+		p.add("Rebalance", onManager(awaitAgents+"; allowing --allow-loss rebalance"))
+	}
 	if len(change.Leaving) > 0 {
-		p.Notes = append(p.Notes, "A node that leaves is rebalanced out if it is up, and failed over if it is down.")
+		p.Notes = append(p.Notes, "A node that leaves is rebalanced out if it is up, and failed over if it is down.",
+			"If it is down, the changes that only it has are lost.")
 	}
 	if change.ChangesManagers() {
 		p.add("Wait for all managers", onManager("shearpin wait --managers"))
@@ -139,7 +144,7 @@ func (pl Planner) checks(p *Plan, arriving []layout.Host) {
 	if pl.IsUnfinished() && pl.Change.Recovery == nil && len(pl.Change.Leaving) > 0 && len(pl.StayingManagers()) > 0 {
 		old := leavingNames(pl.Change.Leaving)
 		p.check("Check that the cluster can take out "+old,
-			onManager("! shearpin nodes retire --help | grep -q -e --check || shearpin nodes retire --check", old),
+			onManager("! shearpin nodes retire --help | grep -q -e --check || retire_nodes --check", old),
 			Condition{Command: locally("is_first_attempt")})
 	}
 	// A recovery requires that the lost machines stay down. [Planner.ForecastPlan] has checked
@@ -177,7 +182,7 @@ func (pl Planner) removeReplaced(p *Plan) {
 		}
 	}
 	if len(later.Steps) > 0 && !pl.Change.AllLost() { // nodes that are down have to be failed over together
-		p.add("Take out the old nodes", locally(`on_manager "shearpin nodes retire $retiring`, leavingNames(pl.WithoutSuccessor())+`"`),
+		p.add("Take out the old nodes", locally(`on_manager "retire_nodes $retiring`, leavingNames(pl.WithoutSuccessor())+`"`),
 			Condition{locally(`[ -n "$retiring" ]`), "one is marked"})
 	}
 	p.Steps = append(p.Steps, later.Steps...)

@@ -28,7 +28,7 @@ func TestTheStepsOfARecovery(t *testing.T) {
 		assert.Subset(t, For(c, "cluster").ChangePlan().Steps, p.Steps)
 		return describe(p)
 	})
-	assert.NotContains(t, For(c, "cluster").ChangePlan().Script(), "nodes retire", "the recovery has taken the lost nodes out")
+	assert.NotContains(t, For(c, "cluster").ChangePlan().Script(), "retire_nodes n", "the recovery has taken the lost nodes out")
 	c.Change.Leaving = append(c.Change.Leaving, layout.Leaving{Name: "n4", Address: "e"})
-	assert.Contains(t, For(c, "cluster").ChangePlan().Script(), "nodes retire n2 n4", "a node that is retired later is still a member")
+	assert.Contains(t, For(c, "cluster").ChangePlan().Script(), "retire_nodes n2 n4", "a node that is retired later is still a member")
 }

@@ -1,5 +1,15 @@
 # The managers' lists of machines, their store, and etcd.
 
+# allowing FLAG COMMAND... passes on the operator's consent. A release that doesn't know the flag
+# doesn't ask for that consent.
+allowing() {
+  flag=$1
+  shift
+  case $(shearpin "$@" --help) in *"$flag"*) shearpin "$@" "$flag" ;; *) shearpin "$@"; esac
+}
+
+retire_nodes() { allowing --allow-down nodes retire "$@"; }
+
 can_relist() { shearpin relist --help > /dev/null 2>&1; }
 
 list_nodes() {
