@@ -120,7 +120,11 @@ func newCluster(config Config, documents *store.Buckets, connect network) *Clust
 		Nodes:   func() []string { return settings.NamesOf(c.members.All()) },
 		Buckets: func(node string) []string { return c.router.Buckets(node) },
 		Heard:   func() map[string]time.Time { return c.router.Heard() },
-		Former:  c.formerBuckets, Frozen: c.limits.Frozen, Log: config.Log,
+		Clock: func(ctx context.Context, node, bucket string) (time.Time, error) {
+			return c.nodes.ReadClock(ctx, node, bucket)
+		},
+		LacksBucket: engineconn.WithoutBucket,
+		Former:      c.formerBuckets, Frozen: c.limits.Frozen, Log: config.Log,
 		Silent: func(node health.Node) error { return nodes.DownError(nodes.NodeStatus(node), nil) }, Changed: c.handleNodeChanged,
 	})
 	c.route(documents, connect(c))

@@ -714,6 +714,7 @@ const (
 	NodeNoAgent            = cluster.NodeNoAgent
 	NodeNoBucket           = cluster.NodeNoBucket
 	NodeNotPersisting      = cluster.NodeNotPersisting
+	NodeWrongClock         = cluster.NodeWrongClock
 	NodeOther              = cluster.NodeOther
 	NodeRefused            = cluster.NodeRefused
 	NodeRemoval            = cluster.NodeRemoval
@@ -744,6 +745,7 @@ const (
 	RebuildType            = cluster.RebuildType
 	RefusedBusy            = cluster.RefusedBusy
 	RefusedConflict        = cluster.RefusedConflict
+	RefusedWrongCopy       = cluster.RefusedWrongCopy
 	RefusedCopiesSilent    = cluster.RefusedCopiesSilent
 	RefusedDurableMajority = cluster.RefusedDurableMajority
 	RefusedFull            = cluster.RefusedFull
@@ -798,6 +800,7 @@ var (
 	ErrChoiceNotConfirmed   = cluster.ErrChoiceNotConfirmed
 	ErrClosed               = cluster.ErrClosed
 	ErrCopiesInDoubt        = cluster.ErrCopiesInDoubt
+	ErrWrongCopy            = cluster.ErrWrongCopy
 	ErrLossNotAllowed       = cluster.ErrLossNotAllowed
 	ErrDeletionNotConfirmed = cluster.ErrDeletionNotConfirmed
 	ErrExists               = cluster.ErrExists

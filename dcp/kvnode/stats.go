@@ -391,7 +391,7 @@ func (s stats) general(n *Node) {
 	connections, uptime := len(n.conns), now.Sub(n.upSince)
 	n.mu.Unlock()
 	s.addUint("uptime", uint64(uptime/time.Second))
-	s.addUint("time", uint64(now.Unix()))
+	s.addUint("time", uint64(n.opts.Now().Unix()))
 	s.add("version", n.opts.Version.server())
 	s.addUint("curr_connections", uint64(connections))
 }

@@ -188,6 +188,9 @@ const (
 	// RefusedConflict means that the copies on the remaining nodes conflict: each has changes that
 	// the others lack.
 	RefusedConflict AutoFailoverRefusal = "conflict"
+	// RefusedWrongCopy means that the remaining copies of some vbuckets are known to be damaged, or
+	// are on nodes with wrong clocks. The other vbuckets have been failed over.
+	RefusedWrongCopy AutoFailoverRefusal = "wrong_copy"
 	// RefusedCopiesSilent means that nodes with the remaining copies don't answer.
 	RefusedCopiesSilent AutoFailoverRefusal = "copies_silent"
 	// RefusedBusy means that another operation is running: a failover, a membership change, or a
@@ -218,6 +221,8 @@ func RefusalOf(err error) AutoFailoverRefusal {
 		return RefusedCopiesSilent
 	case errors.Is(err, ErrFailoverRunning), errors.As(err, new(*UnknownVBucket)):
 		return RefusedBusy
+	case errors.Is(err, ErrWrongCopy):
+		return RefusedWrongCopy
 	}
 	return RefusedOther
 }

@@ -45,6 +45,11 @@ type DeletedDocuments struct {
 	At     time.Time      `json:"at"`
 }
 
+// ErrWrongCopy means that a vbucket got no new active, because the copies that could take over are
+// known to be damaged, or are on nodes whose clocks are wrong. A failover with
+// [FailoverRequest].AllowUnsafe promotes one of them anyway.
+var ErrWrongCopy = errors.New("a copy that is known to be wrong is not made active")
+
 // ErrCopiesInDoubt means that a step was refused because the copies of a vbucket differ or are
 // unreadable, and the step could replace a good copy with a bad one. To resolve that, choose the
 // right copy with rebalance.Cluster.KeepCopy. Since 1.0.

@@ -162,6 +162,9 @@ const (
 	// NodeFlapping means that the node is up, but has gone down repeatedly, not
 	// counting clean stops.
 	NodeFlapping NodeProblem = "flapping"
+	// NodeWrongClock means that the engine's clock differs by more than a minute from those of
+	// other engines that agree with each other. The node counts as up, but gets no actives.
+	NodeWrongClock NodeProblem = "wrong_clock"
 	// NodeOther is any other problem.
 	NodeOther NodeProblem = "other"
 )

@@ -13,6 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/shearpin/shearpin/actors/actortest"
+	"github.com/shearpin/shearpin/dcp/kvnode"
 	"github.com/shearpin/shearpin/dcp/kvnode/fault"
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance"
@@ -84,7 +85,12 @@ func TestTheChosenCopyReplacesTheOthers(t *testing.T) {
 
 func TestNoCopyIsDeletedFromAFullDisk(t *testing.T) {
 	clustertest.InVirtualTime(t, func(t *testing.T) {
-		d := newDamaged(t, 1, savingTo(t.TempDir()))
+		d := &damaged{faults: fault.NewScript(1)}
+		withDisk := func(o *kvnode.Options) {
+			o.Faults, o.Dir, o.DiskNoSync, o.BucketsOnDemand = d.faults, t.TempDir(), true, true
+		}
+		bucket := rebalance.BucketConfig{Name: "orders", VBuckets: 4, Replicas: 1}
+		d.World = clustertest.NewWith(t, 3, 3, bucket, withDisk, savingTo(t.TempDir()))
 		before := d.Map()
 		active, replica := before[d.vb][0], before[d.vb][1]
 		run := d.keep(active)

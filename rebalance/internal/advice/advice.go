@@ -495,6 +495,11 @@ func BadDisk(node string) Advice {
 	return Advice{Text: "Free up space on the disk of " + node + ", or repair or replace the disk. Don't add the node back before that"}
 }
 
+// WrongClock is for a node whose engine's clock is wrong.
+func WrongClock(node string) Advice {
+	return Advice{Text: "Correct the clock of the machine of " + node + ", and keep it synchronised"}
+}
+
 // PartlyFailedOver is for a node that still has vbuckets, because its failover was
 // refused for them.
 func PartlyFailedOver(node string) Advice {

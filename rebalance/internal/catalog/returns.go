@@ -30,6 +30,9 @@ type PendingReturn struct {
 	// Emptied lists the ephemeral buckets whose data on the node is gone because its engine has
 	// exited. There is no point in waiting for the node to recover their lost writes.
 	Emptied []string `json:"emptied,omitempty"`
+	// Held lists the buckets in which the failover has left some vbuckets on the node, because
+	// their other copies are known to be wrong. These vbuckets wait for the node.
+	Held []string `json:"held,omitempty"`
 	// AwaitsRebuild means that the node has to wait for the rebuild of replicas to end, instead of
 	// having the rebuild stopped so that it can be added back. That is the case if the rebuild has
 	// already been stopped for this node once, or if the node no longer has its data.
@@ -75,13 +78,23 @@ func (h *Healing) SetReturn(pending PendingReturn) {
 	h.Returns = append(slices.Clip(h.Returns), pending)
 }
 
+// Hold adds a bucket to [PendingReturn].Held of those nodes that are expected to return.
+func (h *Healing) Hold(bucket string, nodes []string) {
+	for _, node := range lists.Keep(nodes, h.Expects) {
+		p := h.Return(node)
+		p.Held = lists.Union(p.Held, []string{bucket})
+		h.SetReturn(p)
+	}
+}
+
 // AwaitedBy returns the failed-over nodes that the given bucket still uses, and that may safely
 // serve it when they come back. That is safe if the failover skipped the bucket, or if the bucket
-// is ephemeral and the node has no outdated data left.
+// is ephemeral and the node has no outdated data left. It is also safe if the failover has taken
+// the node out of every chain except those of vbuckets that have had no other active since.
 func (h *Healing) AwaitedBy(doc store.BucketDoc, failedOver []string) []string {
 	return lists.Keep(failedOver, func(node string) bool {
 		p := h.Return(node)
-		return (slices.Contains(p.Without, doc.Name) || slices.Contains(p.Emptied, doc.Name)) && Needs(doc, node)
+		return slices.Contains(slices.Concat(p.Without, p.Emptied, p.Held), doc.Name) && Needs(doc, node)
 	})
 }
 

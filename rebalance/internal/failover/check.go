@@ -174,6 +174,18 @@ func (f *Failovers) KnownLosses(ctx context.Context, docs []store.BucketDoc, nod
 		if known.losses[doc.Name], err = f.Repairer.KnownLosses(ctx, doc, known.leavingNodes(doc.Name), f.up); err != nil {
 			return nil, err
 		}
+		// The vbuckets that an earlier failover has left to wait only move with consent to a loss.
+		if gone := lists.Intersect(known.failedOver, nodes); len(catalog.InMaps([]store.BucketDoc{doc}, gone)) > 0 {
+			found, err := f.Buckets.Findings.Of(ctx, doc)
+			if err != nil {
+				return nil, err
+			}
+			if vbs := f.Repairer.Awaiting(ctx, doc, found, gone); vbs != nil {
+				known.losses[doc.Name] = append(known.losses[doc.Name], cluster.PossibleLoss{
+					Since: cluster.Unwatched, VBuckets: vbs, Reason: "the other copies are damaged, or on nodes with wrong clocks",
+				})
+			}
+		}
 	}
 	return known.unacceptedLosses(), nil
 }

@@ -100,6 +100,11 @@ func (f *Failovers) Execute(
 	if report.Err = ctx.Err(); report.Err == nil {
 		report.Err = f.Members.Change(ctx, func(doc *catalog.ClusterDocument) error {
 			doc.Failover = nil
+			for _, b := range report.Buckets {
+				if onlyAwaitsActives(&b) {
+					doc.Healing.Hold(b.Name, scope[b.Name].Nodes)
+				}
+			}
 			return nil
 		})
 	}

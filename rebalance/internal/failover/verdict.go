@@ -71,7 +71,21 @@ func (f *facts) verdictOn(doc store.BucketDoc, part Part, dryRun *cluster.Bucket
 	one.docs = []store.BucketDoc{doc}
 	one.spared = nil
 	one.losses = map[string][]cluster.PossibleLoss{doc.Name: dryRun.Losses}
+	if onlyAwaitsActives(dryRun) && len(dryRun.Promoted)+dryRun.Shortened > 0 { // the other vbuckets needn't wait too
+		return one.verdict()
+	}
 	return cmp.Or(one.verdict(), dryRun.Problem())
+}
+
+// onlyAwaitsActives reports whether a bucket's failover is complete, except for vbuckets that wait
+// because their other copies are known to be wrong. There must be such a vbucket.
+func onlyAwaitsActives(b *cluster.BucketFailover) bool {
+	for _, err := range b.Refused {
+		if !errors.Is(err, cluster.ErrWrongCopy) {
+			return false
+		}
+	}
+	return len(b.Errs) == 0 && len(b.Refused) > 0
 }
 
 // verdict returns the reason why the failover must not start, or nil if it may.

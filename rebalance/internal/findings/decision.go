@@ -60,7 +60,7 @@ type Finding struct {
 	// changes or Copies is cleared.
 	Due int64 `json:"due,omitempty"`
 	// Reported is the latest expiry time (see Due) for which a possible loss of documents has been
-	// reported. It prevents duplicate reports, and never decreases.
+	// reported. It prevents duplicate reports.
 	Reported int64 `json:"reported,omitempty"`
 	// Recheck means that a copy has joined the chain while others differed or were unreadable, so
 	// it may have been built from a bad one. The flag stays set until all copies in the chain have
@@ -122,6 +122,13 @@ func (f Finding) IsGood(node string) bool {
 	}
 	c, isKnown := f.Copies[node]
 	return isKnown && !c.Unreadable && (c.Variant == f.Right || !f.hasVariants())
+}
+
+// IsDamaged reports whether a node's copy is known to be wrong: it is unreadable, or differs from
+// the copies that are right. A copy that merely differs is neither damaged nor good.
+func (f Finding) IsDamaged(node string) bool {
+	c, isKnown := f.Copies[node]
+	return c.Unreadable || (isKnown && !f.IsGood(node) && f.hasGoodCopy())
 }
 
 // EqualsBase reports whether a node's copy is readable, and is assumed to have the same documents

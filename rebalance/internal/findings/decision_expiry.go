@@ -55,6 +55,9 @@ func (f Finding) expiry(chain vbmap.Chain, node string, e Evidence) int64 {
 // means that a possible loss must be reported now, because the current or previous active may have
 // begun to expire documents too early. It is only true once for each loss.
 func (f Finding) at(now time.Time, chain vbmap.Chain) (_ Finding, isLoss bool) {
+	if f.Reported > now.Unix() { // a clock that was ahead must not suppress the reports until then
+		f.Reported = 0
+	}
 	before := f.Due
 	f.Due = 0
 	if !f.IsGood(chain.Active()) {

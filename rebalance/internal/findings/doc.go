@@ -37,10 +37,11 @@
 //
 // # Steps that can't wait
 //
-// A hard failover isn't bound by the rule, but it prefers to promote a good copy. If the failover
-// takes a protected copy out of its chain, that copy is neither deleted nor reused as a replica. As
-// a replica it could be rolled back, or it could receive the deletions of an active whose documents
-// expire too early.
+// A hard failover isn't bound by the rule, but it prefers to promote a good copy. If all surviving
+// copies are known to be damaged and the active isn't, it leaves the vbucket to wait for its
+// active: see [Finding.IsDamaged]. If the failover takes a protected copy out of its chain, that
+// copy is neither deleted nor reused as a replica. As a replica it could be rolled back, or it
+// could receive the deletions of an active whose documents expire too early.
 //
 // The janitor isn't bound by the rule either when an active has lost writes. It then promotes the
 // copy with the most data. If the documents of that copy expire too early, the janitor also takes a

@@ -20,6 +20,7 @@ import (
 // that depend on it. docs/architecture.md shows this list as a table.
 var priorities = []func(*decision){
 	(*decision).offerHandover,
+	(*decision).offerClockHandover,
 	forWanted((*decision).offerAddresses),
 	forWanted((*decision).offerFailover),
 	func(d *decision) { d.offerReturns(true) }, // the returns that restore missing replicas
@@ -100,6 +101,7 @@ const (
 	rebuildStep  kind = "rebuild"
 	failbackStep kind = "failback"
 	handoverStep kind = "handover"
+	clockStep    kind = "handover because of a wrong clock"
 	persistStep  kind = "wait for the disks after a handover"
 	leaveStep    kind = "failover after a handover"
 
@@ -119,7 +121,7 @@ const (
 // other steps need a call of [Service.Reconcile]. They are carried out like an operator's commands,
 // with all the same checks, and never with an option that accepts data loss.
 func (k kind) isAutomatic() bool {
-	return k == returnStep || k == rebuildStep || k == failbackStep || k.isForStop()
+	return k == returnStep || k == rebuildStep || k == failbackStep || k == clockStep || k.isForStop()
 }
 
 // isForStop reports whether steps of this kind prepare a node for a planned stop of its engine.
@@ -193,7 +195,7 @@ func (f *facts) forbids(s *step) error {
 		return errors.New("a maintenance window is open")
 	case !s.kind.isAutomatic():
 		return nil
-	case f.Retry != "" && !s.kind.isForStop(): // a handover cancels the retry
+	case f.Retry != "" && !s.kind.isForStop() && s.kind != clockStep: // a handover cancels the retry
 		return errors.New("a rebalance is waiting for its retry")
 	}
 	return f.Held

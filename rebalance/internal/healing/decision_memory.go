@@ -301,6 +301,8 @@ func (m *memory) observe(f *facts) (crashed []string) {
 		switch {
 		case of.kind == returnStep:
 			return !isSameReturn(of.id)
+		case of.kind == clockStep:
+			return f.member(of.id).WrongClock == 0
 		case of.kind == failbackStep:
 			return len(f.Failbacks) == 0
 		case of.kind == rebuildStep && f.Rebuild != nil:

@@ -27,11 +27,12 @@ func addsBack(s cluster.AutoFailoverSettings) bool {
 	return s.Mode == cluster.AutoFailoverOn && s.AddBackAfter > 0
 }
 
-// isHealthy reports whether a node is fit to take data: it is not down, stopping, full or flapping.
-// A node that only lacks memory for some buckets still counts as healthy, because the other buckets
-// aren't affected.
+// isHealthy reports whether a node is fit to take data: it is not down, stopping, full or flapping,
+// and its clock is right. A node that only lacks memory for some buckets still counts as healthy,
+// because the other buckets aren't affected.
 func (n node) isHealthy() bool {
-	return n.up() && n.Connected && !n.isStopping() && (n.Problem == "" || (n.Problem == cluster.NodeFull && n.FullBuckets != ""))
+	return n.up() && n.Connected && !n.isStopping() && n.WrongClock == 0 &&
+		(n.Problem == "" || (n.Problem == cluster.NodeFull && n.FullBuckets != ""))
 }
 
 // fitAt returns when a node will have been healthy for long enough to get its vbuckets back, or the
@@ -179,11 +180,11 @@ func (f *facts) returnOrder(nodes, buckets []string) rebalancer.Order {
 // has nothing left to move back.
 //
 // A stopping node's failback is recorded before its actives move away, so having nothing to move
-// back doesn't yet make it obsolete.
+// back doesn't yet make it obsolete. The same goes for a node whose clock is wrong.
 func (f *facts) isObsolete(p catalog.Failback) bool {
 	docs := named(f.Buckets, []string{p.Bucket})
 	return !addsBack(f.Settings) || slices.Contains(f.Leaving.Nodes, p.Node) || len(docs) == 0 ||
-		(!f.member(p.Node).isStopping() && !mayOwe(docs[0], p))
+		(!f.member(p.Node).isStopping() && f.member(p.Node).WrongClock == 0 && !mayOwe(docs[0], p))
 }
 
 // mayOwe reports whether a [catalog.Failback] may still have actives to move back.

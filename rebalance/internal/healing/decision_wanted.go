@@ -142,7 +142,7 @@ func (d *decision) offerMembers() {
 			// and has no vbuckets left to move away.
 		case m.hasNewAddress(), !m.isUp():
 			d.waitf("%s is failed over, and has not come back", m.Name)
-		case m.isWanted && (m.hasBadDisk() || m.health.Problem == cluster.NodeFlapping):
+		case m.isWanted && (m.hasBadDisk() || m.health.Problem == cluster.NodeFlapping || m.health.Problem == cluster.NodeWrongClock):
 			d.waitf("%s stays failed over: %s", m.Name, m.health.Reason)
 		case m.isWanted && d.isReturning(m):
 			d.waitf("%s will be added back automatically", m.Name)
@@ -312,7 +312,7 @@ func consentFor(k kind, err error) string {
 	isDiverged := errors.Is(err, diverged.ErrCannotSave) || errors.As(err, new(*cluster.DivergedCopies))
 	unsafe := []cluster.AutoFailoverRefusal{
 		cluster.RefusedNoCopy, cluster.RefusedDurableMajority,
-		cluster.RefusedIncompleteCopy, cluster.RefusedStaleCopy, cluster.RefusedConflict,
+		cluster.RefusedIncompleteCopy, cluster.RefusedStaleCopy, cluster.RefusedConflict, cluster.RefusedWrongCopy,
 	}
 	switch {
 	case k == failoverStep && slices.Contains(unsafe, cluster.RefusalOf(err)):

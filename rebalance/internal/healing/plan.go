@@ -20,7 +20,9 @@ import (
 // while the node is down.
 //
 // The decision is not made per vbucket, because the node would remain a server of a partly
-// failed-over bucket, and that bucket could be neither rebuilt nor rebalanced.
+// failed-over bucket, and that bucket could be neither rebuilt nor rebalanced. The exception is a
+// vbucket whose other copies are known to be wrong. Only the node's return can end that wait, so
+// the bucket's other vbuckets are failed over without it: see [catalog.PendingReturn].Held.
 
 // plan describes an intended failover: the buckets in which it can go ahead, and those that have to
 // wait for the nodes to come back.
@@ -122,7 +124,8 @@ func (w waitingBuckets) names() []string { return slices.Sorted(maps.Keys(w)) }
 // refusal as a whole gives the one that comes first in this list.
 var precedence = []cluster.AutoFailoverRefusal{
 	cluster.RefusedNoCopy, cluster.RefusedFull, cluster.RefusedCopiesSilent, cluster.RefusedIncompleteCopy, cluster.RefusedStaleCopy,
-	cluster.RefusedDurableMajority, cluster.RefusedConflict, cluster.RefusedBusy, cluster.RefusedOther,
+	cluster.RefusedDurableMajority, cluster.RefusedConflict, cluster.RefusedWrongCopy, cluster.RefusedBusy,
+	cluster.RefusedOther,
 }
 
 // Unwrap returns the reason that takes precedence.

@@ -112,6 +112,7 @@ func (p *process) Init(c *actors.Context) error {
 	p.Janitor.Demotions.Forward(c.Self(), nil)
 	p.Janitor.Shortened.Forward(c.Self(), nil)
 	p.timer = c.SendAfter(0, pollDue{})
+	c.SendAfter(pollInterval, clocksDue{})
 	return nil
 }
 
@@ -120,6 +121,10 @@ func (p *process) HandleInfo(c *actors.Context, msg any) error {
 	switch m := msg.(type) {
 	case pollDue:
 		p.poll(c, now)
+	case clocksDue:
+		p.checkClocks(c)
+	case clocksChecked:
+		c.SendAfter(clockInterval, clocksDue{})
 	case probed:
 		if m.probe.recordWitnesses(m.witnesses) {
 			p.poll(c, now)

@@ -160,13 +160,15 @@ func (f *facts) nextReturn(name string, p plan) catalog.PendingReturn {
 	for _, doc := range f.Buckets {
 		part := p.scope[doc.Name]
 		leftEarlier := f.Expects(name) && !slices.Contains(before.Without, doc.Name) &&
-			(!catalog.Needs(doc, name) || slices.Contains(f.incompleteFailovers(doc), name))
+			(!catalog.Needs(doc, name) || slices.Contains(f.incompleteFailovers(doc), name) || slices.Contains(before.Held, doc.Name))
 		leavesNow := catalog.Needs(doc, name) && slices.Contains(part.Nodes, name)
 		switch {
 		case !leftEarlier && !leavesNow:
 			next.Without = append(next.Without, doc.Name)
 		case leavesNow && part.Emptied, leftEarlier && slices.Contains(before.Emptied, doc.Name):
 			next.Emptied = append(next.Emptied, doc.Name)
+		case !leavesNow && slices.Contains(before.Held, doc.Name):
+			next.Held = append(next.Held, doc.Name)
 		}
 		for _, loss := range f.Losses[doc.Name] {
 			if (!leftEarlier && len(f.Diverged[doc.Name].On(name)) == 0) || !f.mayHaveWrites(name, doc.Name, loss) {

@@ -28,6 +28,8 @@ func (s *Service) take(ctx context.Context, next *step) (run *orchestrator.Run, 
 		order, err = s.prepareRebuild(ctx, next)
 	case next.kind == handoverStep:
 		err = s.prepareHandover(ctx, next)
+	case next.kind == clockStep:
+		err = s.prepareClockHandover(ctx, next)
 	case next.kind == persistStep:
 		err = s.awaitDisks(ctx, next)
 	case next.kind == leaveStep:
@@ -147,6 +149,12 @@ func (s *Service) saveDiverged(ctx context.Context, next *step) error {
 	for _, doc := range next.basis.leftBuckets(next) {
 		if err := s.Janitor.Load(ctx, name, []store.BucketDoc{doc}); err != nil {
 			return &bucketError{warmUpError{err}, doc.Name}
+		}
+	}
+	if next.kind == returnStep {
+		s.Health.CheckClocks(ctx, "", next.nodes[:1]) // if this fails, the rebalance reads the clock again
+		if s.Health.Node(name).WrongClock != 0 {
+			return errPreempted
 		}
 	}
 	if err := s.interrupt(ctx, next); err != nil {

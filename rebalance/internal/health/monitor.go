@@ -45,6 +45,11 @@ type Options struct {
 	// Connect connects to a node, whose address may have changed since the last call. If Connect is
 	// nil, no node is checked.
 	Connect func(ctx context.Context, node string) (Connection, error)
+	// Clock returns the time that a node's engine shows, or the zero time if it shows none. It asks
+	// on a connection to the given bucket. Only [Monitor.CheckClocks] calls it.
+	Clock func(ctx context.Context, node, bucket string) (time.Time, error)
+	// LacksBucket reports whether an error of Clock means that the engine hasn't got the bucket.
+	LacksBucket func(err error) bool
 	// Lookups describes any problem with resolving a node's host name. It must not
 	// block, and may be nil.
 	Lookups func(ctx context.Context, node string) string
@@ -65,6 +70,8 @@ type Options struct {
 type Monitor struct {
 	Options
 
+	clocks clocks
+
 	mu    sync.Mutex
 	known map[string]Node
 	// usage has each node's last reported usage, by bucket.
@@ -79,6 +86,7 @@ type Monitor struct {
 // New returns a monitor. All nodes are unknown until its [Monitor.Child] runs.
 func New(o Options) *Monitor {
 	return &Monitor{
+		clocks:  clocks{readings: map[string]clockReading{}},
 		Options: o, known: map[string]Node{}, usage: map[string]map[string]Usage{},
 		heard: map[string]time.Time{}, requests: map[string]requestScope{}, backlogs: map[string]backlogs{},
 	}
@@ -90,9 +98,9 @@ func (m *Monitor) Node(name string) Node {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if n, ok := m.known[name]; ok {
-		return n
+		return m.withClock(n)
 	}
-	return Node{Name: name, State: cluster.NodeUnknown}
+	return m.withClock(Node{Name: name, State: cluster.NodeUnknown})
 }
 
 // Pending reports whether the first check of a node is still in progress. A monitor without Connect

@@ -56,6 +56,9 @@ type Node struct {
 	stalledBuckets string
 	// CrashingSince is the time of the engine's first crash while it is in a crash loop, or zero.
 	CrashingSince time.Time
+	// WrongClock is how far the engine's clock is ahead of the others if it counts as wrong, and
+	// otherwise 0: see clocks.go.
+	WrongClock time.Duration
 	// IsFlapping means that the node has gone down repeatedly, whether or not it is down now.
 	IsFlapping bool
 	// withoutTraffic is a space-separated list of the buckets that have refused all writes for a
@@ -120,3 +123,6 @@ func (n Node) IsFullFor(bucket string) bool {
 	}
 	return n.Problem == cluster.NodeFull && (n.FullBuckets == "" || n.OnlyLacksMemoryFor(bucket))
 }
+
+// HasExited reports whether a node refuses connections, which means that its engine isn't running.
+func (m *Monitor) HasExited(node string) bool { return m.Node(node).Problem == cluster.NodeRefused }

@@ -174,6 +174,16 @@ func adviceForMaintenance(status cluster.Status, docs []store.BucketDoc) []clust
 	return remedies(advice.WrongInMaintenance()...)
 }
 
+// adviceForClocks returns what to do about the nodes whose clocks are wrong.
+func adviceForClocks(statuses []cluster.NodeStatus) (ways []cluster.Remedy) {
+	for _, n := range statuses {
+		if n.Problem == cluster.NodeWrongClock {
+			ways = append(ways, cluster.Remedy(advice.WrongClock(n.Node)))
+		}
+	}
+	return ways
+}
+
 // takeoverStall is how long a takeover may go without progress before the status gives advice.
 // Clients may be unable to use the vbucket meanwhile, so Limits.Stuck would be far too long.
 const takeoverStall = 5 * time.Second

@@ -117,6 +117,7 @@ func (in *Inspector) ReadStatus(ctx context.Context, withForecast bool) (cluster
 		}
 	}
 	plans := in.plans(ctx, docs, status.Returns)
+	status.Advice = append(status.Advice, adviceForClocks(status.Nodes)...) // an add-back or a rebalance would be refused
 	if status.Advice == nil && settled {
 		// Don't advise the operator to add back nodes that the manager will add back by itself.
 		// [adviceForMissingCopies] only gives that advice for nodes that are listed as up, so drop

@@ -260,6 +260,11 @@ func (t *Tracker) lostAt(now time.Time, c member) (at time.Time, judged bool) {
 	// If the active went down under the previous manager while the replica was up, that manager
 	// will have recorded any lag, so don't check again.
 	judged = t.node(c.active).goneAtHandover && !t.node(c.Node).goneAtHandover && at.Sub(t.handover) <= maxLag
+	// That relies on the previous manager's clock. Agents measure without it, so believe them if
+	// they have heard the active long after the replica last kept up.
+	if latest := t.latest(c.Node); latest.copies[c.VB].Lag > 0 {
+		judged = judged && at.Sub(latest.at.Add(-latest.copies[c.VB].Lag)) <= maxProofAge
+	}
 	// An active that has refused to enable client traffic has taken no writes since, so a
 	// responsive replica can't have fallen behind.
 	judged = judged || (t.isShutSinceRefusal(c.active) && !t.silent[c.Node])

@@ -112,7 +112,7 @@ func (t *Tracker) TakeRecord(uuid string) ([]byte, error) {
 	for key, loaded := range t.unadmitted {
 		r.Nodes[key.Node].Unadmitted[key.VB] = loaded
 	}
-	return json.Marshal(r)
+	return json.Marshal(t.calibration.correct(r))
 }
 
 // NotStored tells the tracker that the result of [Tracker.TakeRecord] may not have reached the
@@ -215,14 +215,16 @@ func Load(doc store.BucketDoc, value []byte) (*Tracker, error) {
 // loaded from the store have no monotonic clock reading, so a later jump of the wall clock would
 // distort comparisons with them. SetClock gives them such a reading, relative to now.
 //
-// A stored time that is in the future was written by a clock that was ahead, and is treated as
-// unknown.
+// A stored time that is in the future was written by a clock that was ahead. The record's other
+// times are then too late as well, even those that have passed. So they are moved back by as much.
+// The times that were in the future are treated as unknown.
 func (t *Tracker) SetClock(now time.Time) {
+	ahead := max(t.noted.Sub(now), 0)
 	local := func(stored time.Time) time.Time {
 		if stored.IsZero() || stored.After(now) {
 			return time.Time{}
 		}
-		return now.Add(stored.Sub(now))
+		return now.Add(stored.Sub(now) - ahead)
 	}
 	t.noted, t.handover = local(t.noted), local(t.handover)
 	for name, until := range t.savedUntil {
@@ -238,6 +240,8 @@ func (t *Tracker) SetClock(now time.Time) {
 	for i, loss := range t.losses {
 		if loss.Since.After(now) {
 			t.losses[i].Since = cluster.Unwatched
+		} else if loss.Since.After(cluster.Unwatched) {
+			t.losses[i].Since = loss.Since.Add(-ahead)
 		}
 	}
 }

@@ -12,6 +12,8 @@ import (
 // Tracker is all that a manager knows about the copies of one bucket. It is not safe
 // for concurrent use.
 type Tracker struct {
+	calibration calibration
+
 	facts
 	evidence
 	// dirty means that the facts have changed in a way that must be stored before the manager acts

@@ -97,6 +97,7 @@ func New(parts *Parts) *Janitor {
 		Limits: repair.Limits{Prepare: parts.Limits.Prepare, Query: parts.Limits.Query, Apply: parts.Limits.Apply}, Log: parts.Log,
 		HandedOver: func(bucket string) []string { return parts.Members.Latest().Healing.HandedOver(bucket) },
 		Polled:     j.recordPersistence,
+		Health:     parts.Health,
 		MayBeEphemeral: func(ctx context.Context, bucket string) bool {
 			config, err := parts.Creator.Config(ctx, bucket)
 			return err != nil || config.Kind == cluster.Ephemeral // a wrong guess only costs some reads

@@ -156,8 +156,13 @@ func (d *Demoter) DemoteFailedOver(ctx context.Context, silent bool) {
 	var buckets task.Group // in parallel, because a frozen engine delays each bucket
 	for _, doc := range docs {
 		// Skip the failed-over nodes that may serve this bucket again when they return, for example
-		// because this bucket couldn't be failed over safely.
-		buckets.Go(func() { d.demoteIn(ctx, doc, lists.Exclude(nodes, d.members.AwaitedBy(doc)...)) })
+		// because this bucket couldn't be failed over safely. But a node for which only some
+		// vbuckets wait has lost the others.
+		healing := d.members.Latest().Healing
+		spared := slices.DeleteFunc(d.members.AwaitedBy(doc), func(node string) bool {
+			return slices.Contains(healing.Return(node).Held, doc.Name)
+		})
+		buckets.Go(func() { d.demoteIn(ctx, doc, lists.Exclude(nodes, spared...)) })
 	}
 	buckets.Wait()
 }

@@ -129,6 +129,12 @@ func (c *Control) addBack(ctx context.Context, name string, edit func(*cluster.M
 	if err := c.Demoter.DemoteBeforeAddBack(ctx, name, docs); err != nil {
 		return err
 	}
+	if member, _ := c.Members.Member(name); member.Membership == cluster.FailedOver {
+		c.Planner.Health.CheckClocks(ctx, "", []string{name}) // if this fails, the rebalance reads the clock again
+		if err := c.Planner.Health.Node(name).ClockError(); err != nil {
+			return err
+		}
+	}
 	returns := false
 	err = c.Members.Change(ctx, func(doc *catalog.ClusterDocument) error {
 		i, err := doc.Known(name)

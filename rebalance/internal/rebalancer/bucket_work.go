@@ -164,10 +164,10 @@ func (w *bucketWork) prepare(ctx context.Context) error {
 }
 
 // recheck returns an error if a move has become unsafe since it was planned: the vbucket's copies
-// have turned out to differ or to be unreadable, or the servers' collections have turned out to
-// conflict.
+// have turned out to differ or to be unreadable, the servers' collections have turned out to
+// conflict, or the new active's clock has gone wrong.
 func (w *bucketWork) recheck(plan move.Plan) error {
-	return cmp.Or(w.recheckFindings(plan), w.recheckRebuild(plan), w.recheckCollections(plan))
+	return cmp.Or(w.recheckFindings(plan), w.recheckRebuild(plan), w.recheckCollections(plan), w.recheckClock(plan))
 }
 
 // join adds the nodes that [bucketWork.joining] returns to the bucket's servers. It fails if the
@@ -338,6 +338,9 @@ func (w *bucketWork) setTarget(ctx context.Context) (store.BucketDoc, error) {
 		target = withActivesOf(doc.Map, target)
 	} else if w.order.Kind.Balances() {
 		w.Planner.KeepMap(ctx, doc, target, w.kept)
+	}
+	if target, err = w.avoidWrongClocks(ctx, doc, target); err != nil {
+		return doc, err
 	}
 	if target, err = w.restrict(ctx, doc, target); err != nil {
 		return doc, err
@@ -516,7 +519,7 @@ func (w *bucketWork) checkLost(ctx context.Context, lost *cluster.LostVBuckets) 
 // unreachable may still have its copies.
 func (p *Parts) CanSpare(config cluster.BucketConfig, node string) bool {
 	healing := p.Members.Latest().Healing
-	hasExited := p.Health.Node(node).Problem == cluster.NodeRefused || slices.Contains(healing.Return(node).Emptied, config.Name)
+	hasExited := p.Health.HasExited(node) || slices.Contains(healing.Return(node).Emptied, config.Name)
 	return config.Eviction == cluster.AutoDelete || (config.Kind == cluster.Ephemeral && hasExited)
 }
 

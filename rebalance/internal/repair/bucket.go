@@ -233,6 +233,7 @@ func (r *run) round(ctx context.Context, first bool) (again bool) {
 
 // decideAll makes a decision for each vbucket, reading failover logs as needed.
 func (p *poll) decideAll(ctx context.Context) []Decision {
+	p.readClocks(ctx)
 	p.readTTLs(ctx, nil)
 	decisions := make([]Decision, len(p.doc.Map))
 	handedOver, discardable := p.oldCopiesOn(ctx), p.discardable()

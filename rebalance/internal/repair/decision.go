@@ -162,6 +162,9 @@ func (v *view) decideNoActive() (Decision, *Hold) {
 			return Decision{}, v.conflict(lists.Union([]string{best}, beyond)...)
 		}
 	}
+	if best, hold = v.withRightClock(best, candidates); hold != nil {
+		return Decision{}, hold
+	}
 	chain := v.chainWithActive(best)
 	if best != v.chain.Active() && best != v.fastForward.Active() {
 		chain = v.finding.Shielded(chain)
@@ -243,6 +246,10 @@ func (v *view) decideOneActive(node string) (Decision, *Hold) {
 		return Decision{Chain: chain, Again: true, Actions: []Action{{Node: node, State: mcbp.VBucketDead}}}, nil
 	}
 	chain := v.chainFor(node)
+	if own := v.copies[node]; v.hasWrongClock(node) && own.Unadmitted && own.hasData() {
+		// The engine has restarted with a wrong clock, so its copy must not serve clients again.
+		return Decision{Chain: chain, Again: true, Actions: []Action{{Node: node, State: mcbp.VBucketDead}}}, nil
+	}
 	if hold := v.mustContain(node, v.mustBeContained(node, chain)...); hold != nil {
 		return Decision{}, hold
 	}

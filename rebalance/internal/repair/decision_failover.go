@@ -25,6 +25,9 @@ type FailoverCase struct {
 	// them can't save any data. The best survivor then takes over, even if it lacks changes. If
 	// there is no survivor, the vbucket is recreated empty.
 	Emptied bool
+	// HasNoDisk means that the bucket is ephemeral and the active's engine has exited, so the
+	// active can't return with its data.
+	HasNoDisk bool
 	// WasEmpty means that the active was still empty a few seconds before it was lost, so the
 	// vbucket has no older documents.
 	WasEmpty bool
@@ -77,6 +80,11 @@ func DecideFailover(c FailoverCase) FailoverDecision {
 func decideFailover(c FailoverCase) (FailoverDecision, *Hold) {
 	if !c.isAffected() {
 		return FailoverDecision{}, &Hold{Why: NotConcerned}
+	}
+	// An interrupted move may already have made a survivor active, which must then stay so.
+	isTakenOver := len(newView(c.Case).inState(mcbp.VBucketActive)) > 0
+	if hold := c.awaitsActive(); hold != nil && !isTakenOver {
+		return FailoverDecision{}, hold
 	}
 	if c.Endangered != nil && !c.AllowUnsafe {
 		return FailoverDecision{}, &Hold{Why: Incomplete, Nodes: c.Chain[:1], Since: c.Endangered.Since}
@@ -150,6 +158,11 @@ func (v *view) replaceActive(c FailoverCase) (FailoverDecision, *Hold) {
 	best, hold := v.pickMember(candidates, holders)
 	if best != vbmap.Undefined {
 		best, hold = v.preferGood(best, lists.Union(candidates, []string{best}))
+	}
+	if best != vbmap.Undefined && hold == nil {
+		if heir, wait := v.withRightClock(best, candidates); !wait.isForWrongCopy() || !c.acceptsWrongCopy() {
+			best, hold = heir, wait
+		}
 	}
 	switch {
 	case hold != nil:

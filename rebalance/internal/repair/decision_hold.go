@@ -50,6 +50,12 @@ const (
 	// Incomplete means that the copies that would survive a failover may lack acknowledged writes,
 	// or may abort them. [Hold].Nodes lists the nodes of those copies.
 	Incomplete
+	// Damaged means that all copies that would survive a failover are known to be damaged, while
+	// the active isn't. [Hold].Nodes lists the nodes of those copies.
+	Damaged
+	// WrongClock means that the copy that would become active is on a node whose clock is wrong.
+	// [Hold].Nodes lists the nodes of such copies.
+	WrongClock
 	// NotConcerned means that the chain names none of the nodes that are being failed over.
 	NotConcerned
 )
@@ -57,7 +63,7 @@ const (
 func (r Reason) String() string {
 	return [...]string{
 		"no answer", "unfenced takeover", "history needed", "conflict", "orphaned data",
-		"half-built", "no data", "still fed", "incomplete", "not concerned",
+		"half-built", "no data", "still fed", "incomplete", "damaged", "wrong clock", "not concerned",
 	}[r]
 }
 

@@ -14,6 +14,7 @@ import (
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/findings"
 	"github.com/shearpin/shearpin/rebalance/internal/insync"
 	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 	"github.com/shearpin/shearpin/rebalance/store"
@@ -25,7 +26,8 @@ import (
 //
 //	janitor map=(A, B) [fast-forward=(C, B)] [failed-over=(C)] [replaced=(C)] [unfenced=(C)] [silent=(B)] [NODE=(COPY)]...
 //		[behind=(B)] [forgot=(C)] [excluded=(C)]    copies with a gap
-//	failover A map=(A, B) ... [still-fed=(B)] [emptied] [was-empty]    A is failed over
+//		[unreadable=(B)] [wrong-clock=(B)]
+//	failover A map=(A, B) ... [still-fed=(B)] [emptied] [was-empty] [no-disk]    A is failed over
 //
 // The servers are A, B and C, and "-" is an undefined member. A node that is neither silent nor
 // failed over has answered, and has no copy unless one is given. A copy is a state and the high
@@ -71,6 +73,15 @@ func newCase(t *testing.T, d *datadriven.TestData) FailoverCase {
 			c.Replaced = arg.Vals
 		case "handed-over":
 			c.HandedOver = arg.Vals
+		case "unreadable":
+			c.Finding.Copies = map[string]findings.Copy{}
+			for _, node := range c.Servers {
+				c.Finding.Copies[node] = findings.Copy{Variant: 1, Unreadable: slices.Contains(arg.Vals, node)}
+			}
+		case "wrong-clock":
+			c.WrongClocks = arg.Vals
+		case "no-disk":
+			c.HasNoDisk = true
 		case "emptied":
 			c.Emptied = true
 		case "was-empty":

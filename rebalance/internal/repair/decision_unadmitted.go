@@ -45,7 +45,9 @@ func (v *view) decideUnadmitted(node string) (_ Decision, _ *Hold, diverged bool
 	lacks, exceeds := contains(own, other), contains(other, own)
 	_, heirBehind := v.gaps[heir]
 	switch unreadable := len(own.FailoverLog) == 0 || len(other.FailoverLog) == 0; {
-	case lacks == yes || exceeds == yes:
+	case exceeds == yes:
+		return Decision{}, nil, false
+	case lacks == yes && !(v.hasWrongClock(node) && v.canReplace(node, heir)):
 		return Decision{}, nil, false
 	case lacks == unread || exceeds == unread:
 		return Decision{}, v.needHistory([]string{node, heir}), true
@@ -66,6 +68,13 @@ func (v *view) decideUnadmitted(node string) (_ Decision, _ *Hold, diverged bool
 		decision.Discarded = append(decision.Discarded, node)
 	}
 	return decision, nil, true
+}
+
+// canReplace reports whether the heir can replace a restarted active that is ahead of it. That is
+// only done if the active's clock is wrong, because its latest changes may then be expirations.
+func (v *view) canReplace(node, heir string) bool {
+	isComplete := slices.Contains(v.replaceable, node) || hasFileOf(v.copies[heir], v.copies[node])
+	return isComplete && !slices.Contains(v.unsaved, node) && !v.finding.IsDamaged(heir)
 }
 
 // hasFileOf reports whether a copy has everything that a restarted active loaded from disk. If so,

@@ -59,6 +59,8 @@ type Case struct {
 	// Refusing lists the nodes in Chain whose engines have refused to enable client traffic after a
 	// restart, and still haven't enabled it. Their replicas can't confirm any write.
 	Refusing []string
+	// WrongClocks lists the nodes whose clocks are wrong.
+	WrongClocks []string
 	// NeedsConsent means that the vbucket had documents on disk, so that only an operator may have
 	// it recreated empty if all its copies vanish.
 	NeedsConsent bool
@@ -86,6 +88,7 @@ type view struct {
 	replaceable  []string
 	unsaved      []string
 	refusing     []string
+	wrongClocks  []string
 	needsConsent bool
 	finding      findings.Finding
 	// superseded names a node whose copy has diverged after a restart, and is to be rebuilt.
@@ -109,6 +112,7 @@ func newView(c Case) *view {
 		replaceable:  c.Replaceable,
 		unsaved:      c.Unsaved,
 		refusing:     c.Refusing,
+		wrongClocks:  c.WrongClocks,
 		needsConsent: c.NeedsConsent,
 		finding:      c.Finding,
 		gaps:         c.Gaps,

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"slices"
+	"strings"
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
 )
@@ -32,6 +33,12 @@ func holdError(bucket string, vb uint16, h *Hold) error {
 		return &cluster.HalfBuilt{VB: vb, Nodes: h.Nodes}
 	case Incomplete:
 		return &cluster.IncompleteCopies{VB: vb, Nodes: h.Nodes, Since: h.Since}
+	case Damaged:
+		return fmt.Errorf("vb %d waits for its active: its copies on %s are damaged, and without --allow-unsafe, %w",
+			vb, strings.Join(h.Nodes, ", "), cluster.ErrWrongCopy)
+	case WrongClock:
+		return fmt.Errorf("vb %d waits until the clock of %s is corrected, because %w",
+			vb, strings.Join(h.Nodes, ", "), cluster.ErrWrongCopy)
 	case NoData:
 		return &cluster.NoData{VB: vb}
 	case StillFed:

@@ -116,6 +116,7 @@ func (r *Repairer) DryRun(
 		for _, d := range f.decideAll(ctx, p) {
 			f.addToResult(d)
 		}
+		f.run.result.forgetLossesOfHeld()
 	}
 	f.result.Result = f.run.result
 	return f.result
@@ -315,13 +316,13 @@ func (f *failover) decideAll(ctx context.Context, p *poll) []FailoverDecision {
 	}
 	decisions := make([]FailoverDecision, len(p.doc.Map))
 	p.decideEach(ctx, func(vb uint16) *Hold {
-		decisions[vb] = f.decide(p, vb)
+		decisions[vb] = f.decide(ctx, p, vb)
 		return decisions[vb].Hold
 	})
 	return decisions
 }
 
-func (f *failover) decide(p *poll, vb uint16) FailoverDecision {
+func (f *failover) decide(ctx context.Context, p *poll, vb uint16) FailoverDecision {
 	// In a large cluster, most vbuckets have no copy on the failed-over nodes. Skip [poll.caseOf]
 	// for them, because it loops over all nodes.
 	if c := (FailoverCase{Case: Case{VB: vb, Chain: p.doc.Map[vb], FailedOver: f.nodes}}); !c.isAffected() {
@@ -341,7 +342,7 @@ func (f *failover) decide(p *poll, vb uint16) FailoverDecision {
 			c.Fed[node] = producer
 		}
 	}
-	return DecideFailover(c)
+	return DecideFailover(f.withWrongCopies(ctx, f.bucket, c))
 }
 
 func (f *failover) addToResult(d FailoverDecision) {

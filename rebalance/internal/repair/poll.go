@@ -41,6 +41,8 @@ type poll struct {
 	// maximum TTL. [poll.readTTLs] sets it, and only checks the copies that are about to resume a
 	// stream.
 	lowerTTLs map[string][]uint16
+	// wrongClocks lists the nodes whose clocks are wrong. [poll.readClocks] sets it.
+	wrongClocks []string
 }
 
 // query asks nodes for their copies.
@@ -92,7 +94,7 @@ func (p *poll) tokenFor(node string) workercmd.Token {
 // caseOf collects what the poll and the tracker say about one vbucket.
 func (p *poll) caseOf(vb uint16) Case {
 	c := Case{VB: vb, Chain: p.doc.Map[vb], Servers: p.doc.Servers, Unfenced: p.unfenced[vb], Copies: make(map[string]Copy, len(p.answers))}
-	c.Finding = p.found[vb]
+	c.Finding, c.WrongClocks = p.found[vb], p.wrongClocks
 	if p.known != nil {
 		c.Gaps, c.Unsaved = p.known.Gaps(vb, c.Chain), p.unsaved
 		c.Refusing = p.known.Refusing(c.Chain)

@@ -97,6 +97,9 @@ func (r *Repairer) peek(ctx context.Context, doc store.BucketDoc, f func(*insync
 }
 
 func (r *Repairer) store(ctx context.Context, bucket string, record *record) error {
+	if r.Health != nil {
+		record.tracker.Calibrate(r.now(), r.Health.ClockLead())
+	}
 	value, err := record.tracker.TakeRecord(record.uuid)
 	if value != nil {
 		record.version++

@@ -33,6 +33,8 @@ type Env struct {
 	// MayBeEphemeral reports whether a bucket is ephemeral. It also returns true if the bucket's
 	// type is unknown. The field may be nil if all buckets are persistent.
 	MayBeEphemeral func(ctx context.Context, bucket string) bool
+	// Health may be nil, in which case all clocks count as right, and no engine as having exited.
+	Health Health
 	// Polled gets the answers to each poll of [Repairer.Watch]. It may be nil.
 	Polled func(ctx context.Context, bucket string, answers map[string]workercmd.Copies, asked time.Time)
 	// HandedOver returns the nodes that have left a bucket for a planned stop, and haven't been

@@ -39,6 +39,7 @@ const (
 
 // wait lets time pass without new faults, and checks the status meanwhile.
 func (w *world) wait(d time.Duration) {
+	defer w.checkClocks()
 	began := time.Now()
 	if w.manager == nil || d < healthyFor || w.quiet.Load() { // the checks write
 		elapse(d)
@@ -298,6 +299,7 @@ func (w *world) auditor() func(rebalance.Event) {
 			}
 		case rebalance.FailoverEnded:
 			w.checkReport(&e.Report, before)
+			w.checkPromotions(&e.Report, before)
 		case rebalance.AutoFailoverDecision:
 			if e.Refused == cluster.RefusedStaleCopy {
 				w.refusedAsStale.Store(&e.At)

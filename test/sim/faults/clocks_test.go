@@ -62,13 +62,17 @@ func TestClockSkewDoesNotDelayRebuild(t *testing.T) {
 	})
 }
 
-// loseWrites wipes both copies of a vbucket that n1 has no part in.
+// loseWrites gives older files to both copies of a vbucket that n1 has no part in.
 func (w *world) loseWrites() {
 	all := w.allVBuckets()
-	chain := w.chainOf(all[slices.IndexFunc(all, func(at vbucket) bool {
+	at := all[slices.IndexFunc(all, func(at vbucket) bool {
 		return !w.chainOf(at).Contains("n1") && len(w.chainOf(at).Members()) == 2
-	})])
-	for _, step := range []string{"stop ", "wipe ", "start "} {
+	})]
+	chain := w.chainOf(at)
+	w.tell("save "+chain[0], "save "+chain[1])
+	require.True(w.t, w.takesDurableWrite(at))
+	elapse(3 * time.Second)
+	for _, step := range []string{"stop ", "restore ", "start "} {
 		w.tell(step+chain[0], step+chain[1])
 	}
 	elapse(15 * time.Second)

@@ -31,6 +31,8 @@ const damagedKey = "damaged"
 // damage is the state of such a story.
 type damage struct {
 	at vbucket
+	// unreadable is the node whose copy can't be read, or "".
+	unreadable string
 	// isForced means that a step may have left the manager no choice of copies.
 	isForced bool
 }
@@ -49,6 +51,9 @@ func (w *world) damageCopy(kind, slot, active string) {
 	require.NoError(w.t, err)
 	m := w.machines[w.chainOf(at)[position]]
 	w.damaged = &damage{at: at}
+	if kind == "unreadable" {
+		w.damaged.unreadable = m.name
+	}
 	w.await("working replicas", time.Second, func() bool { return healthy(w.status()) })
 
 	daemon, isReal := m.engine.(*realEngine)

@@ -52,6 +52,14 @@
 //     acknowledged.
 //   - A node only refuses writes if it has such a vbucket, or had one a moment ago.
 //
+// TestRandomWrongCopies and TestRandomWrongClocks judge that what is known to be wrong gets no
+// actives:
+//
+//   - No failover promotes an unreadable copy without consent.
+//   - A node whose engine starts with a wrong clock serves no active. If the clock jumps later, the
+//     node hands its actives over.
+//   - The other vbuckets serve meanwhile, and the cluster becomes whole without an operator.
+//
 // The checks allow for two limits that the manual states. A failover may be refused if the node was
 // lost together with the manager, during a move or in a bucket's first 2 s. After a crash without a
 // failover, the load may stay uneven.

@@ -96,6 +96,7 @@ func (w *world) newEngine(m *machine) engine {
 	node, err := kvnode.Start(kvnode.Options{
 		Name: m.name, Listener: w.net.Listen(m.addr()), Dir: filepath.Join(m.dir, "data"), DiskNoSync: true, BucketsOnDemand: true,
 		AbortsWrongWrites: true, Faults: m.faults, DiskRate: m.diskRate.Load(), Dial: w.net.Dialer("engine-" + m.name),
+		Now:             w.around.engines.now(m.name),
 		CheckpointItems: 2, // so that replicas catch up by backfill, as they do on real engines
 	})
 	require.NoError(w.t, err)

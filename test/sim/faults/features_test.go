@@ -50,6 +50,15 @@ func (w *world) use(words []string) (outcome string) {
 	case "damage":
 		w.damageCopy(words[1], words[2], words[3])
 		return ""
+	case "engine-clock":
+		w.setEngineClock(words[1], words[2])
+		return ""
+	case "others-serve":
+		w.checkOthersServe()
+		return ""
+	case "whole-again":
+		w.checkWholeAgain()
+		return ""
 	case "forced":
 		w.damaged.isForced = true
 		return ""

@@ -54,7 +54,7 @@ func TestPermissionWaitsForTheEndOfAReplacement(t *testing.T) {
 		member := w.status().Members[1].Node
 		w.steps("kill n1, ask n2 30m, wait 20s")
 		require.True(t, w.takesDurableWrites(), "the call delays neither the failover nor the rebuild")
-		require.NoError(t, w.manager.RemoveNode(t.Context(), "n1"))
+		require.NoError(t, w.manager.RemoveNodeWith(t.Context(), "n1", rebalance.Removal{AllowLoss: true}))
 		w.steps("wait 20s, wipe n1, start n1")
 		require.NoError(t, w.manager.AddNode(t.Context(), member))
 		w.steps("wait 3s, stop-manager, start-manager, wait 20s, shearpin rebalance")
@@ -92,7 +92,7 @@ func TestPermissionIsGivenOnceTheDeadNodeIsRemoved(t *testing.T) {
 	withHandovers(t, "orders:replicas=2", func(t *testing.T, w *world) {
 		member := w.status().Members[1].Node
 		assert.Contains(t, w.steps("kill n1, wait 10s, shearpin failover n1, ask n2 20s, shut-down n2"), "nodes are up: n1")
-		require.NoError(t, w.manager.RemoveNode(t.Context(), "n1"))
+		require.NoError(t, w.manager.RemoveNodeWith(t.Context(), "n1", rebalance.Removal{AllowLoss: true}))
 		require.Empty(t, w.steps("ask n2, shut-down n2"))
 		w.steps("wipe n1, boot n1 n2, wait 10s")
 		require.NoError(t, w.manager.AddNode(t.Context(), member))

@@ -25,6 +25,7 @@ import (
 
 // surroundings are the services that machines provide to a cluster's programs.
 type surroundings struct {
+	engines engineClocks
 	// clock is how far the manager's clock is ahead, in nanoseconds.
 	clock atomic.Int64
 	// readOnly means that the manager's store takes no writes.
@@ -249,6 +250,7 @@ func randomSurroundings(rng *rand.Rand) (s shape, story []string, single bool) {
 // healSurroundings leaves the clock as it is.
 func (w *world) healSurroundings() {
 	w.surround([]string{"resolver", "ok"})
+	w.around.engines.wrong.Clear()
 	w.around.readOnly.Store(false)
 	for _, m := range w.machines {
 		w.remount(m, false)

@@ -367,7 +367,7 @@ groups:
           description: No new client can connect after that. shearpin status says which certificate of the chain it is.
           runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/reference.md#changes
       - alert: ShearpinBackupTooOld
-        expr: time() - shearpin_backup_completed_timestamp_seconds > 36 * 3600
+        expr: abs(time() - shearpin_backup_completed_timestamp_seconds) > 36 * 3600
         labels: {severity: warning}
         annotations:
           summary: The last complete backup of {{ $labels.bucket }} is more than 36 hours old
