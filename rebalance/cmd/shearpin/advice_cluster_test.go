@@ -10,6 +10,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync"
 	"syscall"
 	"testing"
 	"time"
@@ -39,6 +40,8 @@ type faultyCluster struct {
 	manager *serve.Manager
 	// tls makes the nodes that are started from now on use TLS.
 	tls *tls.Config
+	// clocks says, by node, how far an engine's clock is ahead.
+	clocks sync.Map
 
 	documents documents
 }
@@ -88,6 +91,11 @@ func (c *faultyCluster) startNode(i int, addr string) *kvnode.Node {
 	require.Eventually(c.t, func() bool { // a command that another test is starting holds a closed listener open until its exec
 		node, err = kvnode.Start(kvnode.Options{
 			Name: name, Addr: addr, Dir: filepath.Join(c.dir, name), DiskNoSync: true, BucketsOnDemand: true, Faults: c.faults, TLS: c.tls,
+			Now: func() time.Time {
+				value, _ := c.clocks.Load(name)
+				ahead, _ := value.(time.Duration)
+				return time.Now().Add(ahead)
+			},
 		})
 		return !errors.Is(err, syscall.EADDRINUSE)
 	}, within, slow, "%s stays in use", addr)

@@ -12,6 +12,7 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -418,6 +419,14 @@ var stories = map[string]func(t *testing.T){
 		c.follow(c.awaitOutput("shearpin explain orders "+vb, "Accept the loss"), advice.LostForGood())
 		c.healthy()
 	},
+	"a clock is wrong": func(t *testing.T) {
+		c := newFaultyCluster(t, 3, 3, 1)
+		c.clocks.Store("n1", -time.Hour)
+		c.reads(c.awaitProblem("its clock is 1h0m0s behind"), advice.WrongClock("n1"))
+		c.clocks.Delete("n1")
+		c.healthy()
+		c.requireDocuments()
+	},
 	"a rolling restart was interrupted": func(t *testing.T) {
 		c := newFaultyCluster(t, 3, 3, 1)
 		c.require("shearpin machines hand-over n1")
@@ -467,7 +476,7 @@ var stories = map[string]func(t *testing.T){
 		require.NoError(t, c.nodes[1].Stop())
 		c.awaitOutput("shearpin status", "With n1 down")
 		assert.Regexp(t, `orders +8 +0 +\S+ \S+ +4 `, c.awaitOutput("shearpin buckets adopt orders --without n1", "WITHOUT ACTIVE"))
-		c.require("shearpin failover n1 --allow-unsafe && shearpin nodes remove n1 && shearpin rebalance")
+		c.require("shearpin failover n1 --allow-unsafe && shearpin nodes remove n1 --allow-loss && shearpin rebalance --allow-loss")
 		c.follow(c.awaitOutput("shearpin status", "lost all documents"), advice.Emptied("orders", lists.Ranges(lost)), "FOLDER", "saved")
 		c.requireDocuments()
 	},

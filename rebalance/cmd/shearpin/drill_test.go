@@ -215,11 +215,11 @@ func (rc *recoveryCluster) loseNodes(lost ...*drillNode) {
 	rc.run("failover %s --allow-unsafe", strings.Join(names, " "))
 	for _, name := range names {
 		n := rc.newNode()
-		rc.run("nodes remove %s", name)
+		rc.run("nodes remove %s --allow-loss", name)
 		rc.run("nodes add %s=%s", n.name, n.addr)
 	}
 	rc.configure()
-	rc.run("rebalance")
+	rc.run("rebalance --allow-loss")
 	rc.healthy()
 }
 

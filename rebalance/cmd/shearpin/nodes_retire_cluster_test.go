@@ -17,6 +17,10 @@ func TestRetiringANodeThatHasJustFrozen(t *testing.T) {
 	c.nodes[1].Pause()
 	defer c.nodes[1].Resume()
 	printed, err := c.run("shearpin nodes retire n1")
+	require.Error(t, err, printed)
+	assert.Contains(t, printed, "--allow-loss")
+	assert.Contains(t, c.chains().Nodes(), "n1")
+	printed, err = c.run("shearpin nodes retire n1 --allow-down")
 	require.NoError(t, err, printed)
 	assert.NotContains(t, c.chains().Nodes(), "n1")
 	c.requireDocuments()
@@ -40,7 +44,7 @@ func TestCheckingARetirementChangesNothing(t *testing.T) {
 	require.NoError(t, c.nodes[1].Stop())
 	for node, reason := range map[string]string{"n0": "n1 or its agent is not up", "n1": "failover of n1 would lose data"} {
 		require.EventuallyWithT(t, func(t *assert.CollectT) {
-			printed, err := c.run("shearpin nodes retire --check --timeout 2s " + node)
+			printed, err := c.run("shearpin nodes retire --check --allow-down --timeout 2s " + node)
 			require.Error(t, err)
 			assert.Contains(t, printed, reason)
 		}, within, slow)

@@ -56,8 +56,8 @@ func TestThePowerFailureRunbookWorksBesideACache(t *testing.T) {
 	rc.healthy()
 	rc.requireDocuments("orders", documents)
 	assert.Zero(t, rc.refusedVBuckets("orders")+rc.refusedVBuckets("cache"))
-	rc.run("nodes retire n1 --check") // as machines replace does
-	rc.run("nodes retire n1")
+	rc.run("nodes retire n1 --allow-down --check") // as machines replace does
+	rc.run("nodes retire n1 --allow-down")
 }
 
 // refusedVBuckets counts the vbuckets that refuse a durable write.
@@ -88,25 +88,25 @@ func TestPlannedWorkWarnsOfTheWritesThatWillFail(t *testing.T) {
 	assert.Contains(t, rc.run("plan --remove n2"), "warning: safe: all vbuckets will lack a replica; the bucket needs 3 nodes")
 	for _, flags := range []string{"--check", "--graceful --check", "--graceful"} {
 		printed := rc.run("failover n2 %s", flags)
-		assert.Contains(t, printed, "warning: orders: durable writes to 4 of 6 vbuckets will fail", flags)
+		assert.Contains(t, printed, "warning: orders: durable writes to 6 of 8 vbuckets will fail", flags)
 		assert.NotContains(t, printed, "warning: safe", flags)
 	}
-	assert.Equal(t, 4, rc.refusedVBuckets("orders"))
+	assert.Equal(t, 6, rc.refusedVBuckets("orders"))
 	assert.Zero(t, rc.refusedVBuckets("safe"))
 
 	const allWrites = "with its minimum durability, all writes to "
-	assert.Contains(t, rc.run("buckets edit orders --min-durability majority --check"), allWrites+"4 of 6")
-	assert.Contains(t, rc.run("buckets edit orders --min-durability majority"), allWrites+"4 of 6")
+	assert.Contains(t, rc.run("buckets edit orders --min-durability majority --check"), allWrites+"6 of 8")
+	assert.Contains(t, rc.run("buckets edit orders --min-durability majority"), allWrites+"6 of 8")
 	assert.NotContains(t, rc.run("rebalance --bucket orders"), "warning")
-	assert.Contains(t, rc.run("buckets edit orders --replicas 3 --check"), "orders: after the next rebalance, "+allWrites+"6 of 6")
-	assert.Contains(t, rc.run("buckets edit orders --replicas 3"), "orders: after the next rebalance, "+allWrites+"6 of 6")
+	assert.Contains(t, rc.run("buckets edit orders --replicas 3 --check"), "orders: after the next rebalance, "+allWrites+"8 of 8")
+	assert.Contains(t, rc.run("buckets edit orders --replicas 3"), "orders: after the next rebalance, "+allWrites+"8 of 8")
 	assert.Zero(t, rc.refusedVBuckets("orders"))
 	assert.NotContains(t, rc.run("buckets edit orders --replicas 1"), allWrites)
 
 	plan := rc.path("plan.json")
-	assert.Contains(t, rc.run("plan --remove n1 --bucket orders --out %s", plan), allWrites+"6 of 6")
-	assert.Contains(t, rc.run("rebalance --plan %s", plan), allWrites+"6 of 6")
-	assert.Equal(t, 6, rc.refusedVBuckets("orders"))
+	assert.Contains(t, rc.run("plan --remove n1 --bucket orders --out %s", plan), allWrites+"8 of 8")
+	assert.Contains(t, rc.run("rebalance --plan %s", plan), allWrites+"8 of 8")
+	assert.Equal(t, 8, rc.refusedVBuckets("orders"))
 	assert.Contains(t, rc.run("rebalance --remove n1 --detach"), "warning: safe: durable writes to 2 of 2")
 }
 
