@@ -12,6 +12,8 @@ import (
 type Bus[T any] struct {
 	mu   sync.Mutex
 	subs []subscriber[T]
+	// ended is set by [Bus.EndSubscriptions].
+	ended bool
 }
 
 // subscriber takes an event without blocking. It is called with bus.mu held.
@@ -60,8 +62,29 @@ type Subscription[T any] struct {
 // when done.
 func (b *Bus[T]) Subscribe(buffer int) *Subscription[T] {
 	s := &Subscription[T]{bus: b, c: make(chan T, max(buffer, 1))}
-	b.add(s)
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if b.ended {
+		close(s.c)
+	} else {
+		b.subs = append(b.subs, s)
+	}
 	return s
+}
+
+// EndSubscriptions closes every [Subscription], including those that are opened later. A publisher
+// calls it when it has stopped for good. It doesn't affect [Bus.Hear] and [Bus.Forward].
+func (b *Bus[T]) EndSubscriptions() {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.ended = true
+	b.subs = slices.DeleteFunc(b.subs, func(s subscriber[T]) bool {
+		subscription, ok := s.(*Subscription[T])
+		if ok {
+			close(subscription.c)
+		}
+		return ok
+	})
 }
 
 func (s *Subscription[T]) deliver(event T) {
@@ -72,7 +95,8 @@ func (s *Subscription[T]) deliver(event T) {
 	}
 }
 
-// C returns the channel of events. [Subscription.Close] closes the channel.
+// C returns the channel of events. [Subscription.Close] and [Bus.EndSubscriptions] close the
+// channel.
 func (s *Subscription[T]) C() <-chan T { return s.c }
 
 // Dropped returns the number of events lost because the buffer was full.

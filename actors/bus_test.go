@@ -35,6 +35,22 @@ func TestBusSubscription(t *testing.T) {
 	none.Publish(8)
 }
 
+func TestEndSubscriptionsClosesPresentAndLaterOnes(t *testing.T) {
+	bus := actors.NewBus[int]()
+	var heard []int
+	bus.Hear(func(i int) { heard = append(heard, i) })
+	early := bus.Subscribe(10)
+	bus.Publish(1)
+	bus.EndSubscriptions()
+	late := bus.Subscribe(10)
+	bus.Publish(2)
+	require.Equal(t, []int{1}, collect(early))
+	require.Empty(t, collect(late))
+	require.Equal(t, []int{1, 2}, heard)
+	early.Close()
+	late.Close()
+}
+
 func collect(s *actors.Subscription[int]) []int { return slices.Collect(chanSeq(s.C())) }
 
 func chanSeq(c <-chan int) func(func(int) bool) {

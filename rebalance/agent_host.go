@@ -24,6 +24,8 @@ type Agent struct {
 	host *nodeagent.Host
 	// config holds the current settings for reaching nodes and authenticating managers.
 	config atomic.Pointer[AgentConfig]
+	// sources guards the calls of the embedding program's TLS sources.
+	sources *tlsSources
 	// closing is set when Close begins.
 	closing atomic.Bool
 }
@@ -31,6 +33,12 @@ type Agent struct {
 // OpenAgent starts an agent. It does not wait for its node or for a manager, and changes nothing
 // until a manager sends a command.
 func OpenAgent(ctx context.Context, config AgentConfig) (*Agent, error) {
+	sources := newTLSSources(config.Log)
+	config.TLSSource, config.Peers = sources.guard(config.TLSSource), sources.guard(config.Peers)
+	return openWith(ctx, sources, func() (*Agent, error) { return openAgent(ctx, config, sources) })
+}
+
+func openAgent(ctx context.Context, config AgentConfig, sources *tlsSources) (*Agent, error) {
 	listener := config.Listener
 	config, err := settings.CheckAgent(config)
 	if err != nil && listener != nil {
@@ -39,7 +47,7 @@ func OpenAgent(ctx context.Context, config AgentConfig) (*Agent, error) {
 	if err != nil {
 		return nil, err
 	}
-	a, dialer := &Agent{}, resolve.New(config.Dial, config.LookupHost)
+	a, dialer := &Agent{sources: sources}, resolve.New(config.Dial, config.LookupHost)
 	config.Dial = dialer.Dial
 	a.config.Store(&config)
 	options := nodeagent.Options{
@@ -81,6 +89,7 @@ func (a *Agent) Reconfigure(config AgentConfig) (restart []string, err error) {
 	if !a.host.Root().Alive() {
 		return nil, a.closedError()
 	}
+	config.TLSSource, config.Peers = a.sources.guard(config.TLSSource), a.sources.guard(config.Peers)
 	if config, err = settings.CheckAgent(config); err != nil {
 		return nil, err
 	}
@@ -169,6 +178,9 @@ func (a *Agent) HandOverWith(ctx context.Context, options HandOverOptions) error
 // a second Close does nothing.
 func (a *Agent) Close(ctx context.Context) error {
 	a.closing.Store(true)
+	// A manager may have to connect to learn of a clean stop, so keep the sources for now.
+	defer a.sources.cancel()
+	defer context.AfterFunc(ctx, a.sources.cancel)()
 	return a.host.Close(ctx)
 }
 

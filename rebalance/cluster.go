@@ -131,21 +131,30 @@ type Cluster struct {
 	encryption atomic.Pointer[func() (*tls.Config, error)]
 	// peers is the current TLS configuration for agents.
 	peers atomic.Pointer[func() (*tls.Config, error)]
+	// sources guards the calls of the embedding program's TLS sources.
+	sources *tlsSources
 }
 
 // Open starts managing a cluster. It resumes the buckets in the store: their replications start,
 // and the janitor repairs any differences from their maps. Open does not wait for the repairs, or
 // for any node.
 //
-// Open guards against being given another cluster's store. If both [Config].Name and [Config].Nodes
-// are set, it fails with [ErrForeignStore] unless the cluster in the store has that name, or has a
-// node at one of those nodes' addresses.
+// Open guards against being given another cluster's store. If [Config].Nodes is set, it fails with
+// [ErrForeignStore] unless the cluster in the store has the name [Config].Name, or has a node at
+// one of those nodes' addresses. If [Config].NodesOnlySeed is set and there is no name, that check
+// is left to [Cluster.Reconcile] and [Cluster.AddNode].
 //
 // Open also guards against an outdated configuration. If [Config].Nodes gives a member a new
 // address, Open probes the old address for a few seconds at most. It fails with an
 // *[AnotherEngineError] if the member's engine still answers at the old address, unless both
 // addresses lead to the same engine.
 func Open(ctx context.Context, config Config) (*Cluster, error) {
+	sources := newTLSSources(config.Log)
+	config.TLSSource, config.Peers = sources.guard(config.TLSSource), sources.guard(config.Peers)
+	return openWith(ctx, sources, func() (*Cluster, error) { return openCluster(ctx, config, sources) })
+}
+
+func openCluster(ctx context.Context, config Config, sources *tlsSources) (*Cluster, error) {
 	given := config.Limits
 	config, err := settings.Check(config)
 	if err != nil {
@@ -153,9 +162,10 @@ func Open(ctx context.Context, config Config) (*Cluster, error) {
 	}
 	var own store.Store
 	if config.Store == nil {
-		own = store.NewMemory()
+		own = volatileStore{store.NewMemory()}
 		config.Store = own
 	}
+	_, isVolatile := config.Store.(volatileStore)
 	config.Store = catalog.Settling(config.Store, config.Log)
 	owner, err := ownerOf(ctx, config)
 	if err != nil {
@@ -167,8 +177,8 @@ func Open(ctx context.Context, config Config) (*Cluster, error) {
 	}
 	c := newCluster(config, documents, (*Cluster).sockets)
 	c.nodes.Warmups.Total, c.janitor.TotalSave = given.Ready > 0, given.Apply > 0
-	c.owner = &owner
-	c.own, c.leadership.Volatile = own, own != nil
+	c.owner, c.sources = &owner, sources
+	c.own, c.leadership.Volatile = own, isVolatile
 	if err := c.watchFormat(ctx); err != nil {
 		return nil, errors.Join(err, c.system.Close(ctx), c.closeStore())
 	}
@@ -320,6 +330,12 @@ func (c *Cluster) start(ctx context.Context) (*Cluster, error) {
 	c.whileRunning(ctx, c.store.KeepSettling)
 	c.whileRunning(ctx, c.watchOwnWork)
 	c.whileRunning(ctx, c.mirror.Run)
+	c.whileRunning(ctx, func(ctx context.Context) {
+		<-ctx.Done()
+		c.subscribers.EndSubscriptions()
+		c.replicationEvents.EndSubscriptions()
+		c.supervisorEvents.EndSubscriptions()
+	})
 	if leased, ok := c.store.(store.Leased); ok {
 		c.whileRunning(ctx, func(ctx context.Context) {
 			select {
@@ -404,14 +420,23 @@ func (c *Cluster) ResumesRebalances() bool { return c.control.Resumes() }
 // does not wait for subscribers of Proto.Actor's EventStream, so it is safe for a subscriber to
 // call Close.
 //
-// A move that is interrupted during its takeover may leave its vbucket unavailable until the next
-// Open. If the cluster won't be reopened soon, call [Run.Stop] on [Cluster.CurrentRun] first.
+// Close first lets the takeovers finish that have begun, for as long as ctx and
+// [MoveLimits].Takeover allow. If it has to interrupt one, that vbucket may be unavailable until the
+// next Open, and Close returns an error.
 //
-// Calls that are in progress fail with [ErrClosed]. A second Close only waits for anything that is
-// still running.
+// Calls that are in progress fail with [ErrClosed], and subscriptions to the cluster's events end.
+// A second Close only waits for anything that is still running.
 func (c *Cluster) Close(ctx context.Context) error {
+	return c.closeAfter(ctx, c.finishTakeovers)
+}
+
+// closeAfter closes the cluster. It calls finish once the cluster refuses new calls, but before any
+// process is stopped.
+func (c *Cluster) closeAfter(ctx context.Context, finish func(context.Context) error) error {
 	running := !c.isClosed()
 	c.calls.cancel()
+	interrupted := finish(ctx)
+	c.sources.cancel()
 	err := c.root.Stop(ctx, actors.Shutdown)
 	if !c.root.Alive() {
 		err = nil // if it has stopped for another reason, Err reports that
@@ -428,7 +453,15 @@ func (c *Cluster) Close(ctx context.Context) error {
 			c.log.With("part", "store").Warn("write_not_undone", "err", err)
 		}
 	}
-	return errors.Join(err, c.closeStore())
+	return errors.Join(interrupted, err, c.closeStore())
+}
+
+// finishTakeovers returns an error if a rebalance may still be in the middle of a takeover.
+func (c *Cluster) finishTakeovers(ctx context.Context) error {
+	if err := c.control.FinishTakeovers(ctx); err != nil && c.root.Alive() && c.control.CurrentRun() != nil {
+		return fmt.Errorf("rebalance: a takeover may have been interrupted, and its vbucket unavailable until the next Open: %w", err)
+	}
+	return nil
 }
 
 // JanitorRuns returns how many times the janitor has run, for any reason.
@@ -473,6 +506,8 @@ func (c *Cluster) announce(instance string, e dcp.Event) {
 // events that are published after it has subscribed. To read earlier events too, use
 // [Cluster.FollowEventLog]. All subscribers receive the same values, so they must not modify the
 // slices and maps in an event.
+//
+// When the manager stops, the subscriptions to this bus and to the two below are closed.
 func (c *Cluster) Events() *actors.Bus[Event] { return c.subscribers }
 
 // ReplicationEvents returns the bus for the events of all replications.

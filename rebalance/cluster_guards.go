@@ -28,7 +28,9 @@ import (
 // If config.NodesOnlySeed is set and the cluster has already been set up, openStore clears
 // config.Nodes, so that those nodes are ignored.
 func openStore(ctx context.Context, config *Config) (*store.Buckets, error) {
-	if config.Name != "" && len(config.Nodes) > 0 { // otherwise the caller may only be renaming the cluster, or adding nodes
+	// Without nodes, the caller may only be renaming the cluster. Seeds without a name prove nothing
+	// either way: see [owner].
+	if len(config.Nodes) > 0 && (config.Name != "" || !config.NodesOnlySeed) {
 		if err := nodes.CheckOwner(ctx, config.Store, config.Name, config.Nodes); err != nil {
 			return nil, fmt.Errorf("rebalance: %w", err)
 		}
@@ -49,7 +51,7 @@ func openStore(ctx context.Context, config *Config) (*store.Buckets, error) {
 // owner tracks whether the store has been shown to belong to the caller's cluster.
 // [Cluster.Reconcile] changes nothing until it has.
 //
-// [Open] can't simply reject a store whose members don't match the configuration, because the
+// [Open] can't simply reject a store whose members don't match the configured seeds, because the
 // configuration may be outdated. For example, all nodes may have been replaced while a standby was
 // waiting to become the leader.
 type owner struct {
@@ -113,6 +115,30 @@ func (c *Cluster) proveOwner(ctx context.Context, wanted []Node) (result Reconci
 		result.Loss = foreign
 	}
 	return result, nil
+}
+
+// checkSeeds fails with [ErrForeignStore] if [Open] has accepted the store unchecked, and nothing
+// shows that it belongs to the caller's cluster. A node that was added to such a store would get
+// another cluster's data.
+func (c *Cluster) checkSeeds(ctx context.Context) error {
+	if !c.config.NodesOnlySeed || len(c.owner.configured) == 0 {
+		return nil
+	}
+	select {
+	case c.reconciling <- struct{}{}:
+		defer func() { <-c.reconciling }()
+	case <-ctx.Done():
+		return context.Cause(ctx)
+	}
+	if c.owner.isProved {
+		return nil
+	}
+	var err error
+	if c.owner.isProved, err = c.hasMemberAt(ctx, c.owner.configured); c.owner.isProved || err != nil {
+		return err
+	}
+	return fmt.Errorf("%w: no configured node has the address of one of its members. If it is the right store, set Config.Name to %q",
+		ErrForeignStore, c.nodes.Engines.Identity.Load().Name)
 }
 
 // hasMemberAt reports whether one of the given nodes has the same address as a member in the store.

@@ -35,7 +35,12 @@ func (c *Cluster) Members(ctx context.Context) ([]Member, error) {
 // bucket of the same name and both have documents, the node is refused with a
 // *[SeparateBucketsError].
 func (c *Cluster) AddNode(ctx context.Context, node Node) error {
-	return c.change(ctx, func(ctx context.Context) error { return c.control.AddNode(ctx, node) })
+	return c.change(ctx, func(ctx context.Context) error {
+		if err := c.checkSeeds(ctx); err != nil {
+			return err
+		}
+		return c.control.AddNode(ctx, node)
+	})
 }
 
 // RemoveNode removes a node from the cluster, without deleting any data on the node. If the node

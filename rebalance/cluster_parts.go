@@ -100,6 +100,7 @@ func newCluster(config Config, documents *store.Buckets, connect network) *Clust
 		config: &config, limits: &config.Limits, log: config.Log, store: catalog.Settling(config.Store, config.Log), dialer: dialer,
 		system:            actors.NewSystem(actors.Options{Logger: config.Log, ActorSystem: config.ActorSystem, NamePrefix: prefix}),
 		calls:             newCalls(),
+		sources:           newTLSSources(config.Log),
 		reconciling:       make(chan struct{}, 1),
 		events:            actors.NewBus[Event](),
 		subscribers:       actors.NewBus[Event](),

@@ -138,8 +138,9 @@ func (fc *fakeCluster) start() *Run {
 	return run
 }
 
+// close ends the manager at once, even in the middle of a takeover, as a crash would.
 func (fc *fakeCluster) close() {
-	require.NoError(fc.t, fc.cluster.Close(context.Background()))
+	require.NoError(fc.t, fc.cluster.closeAfter(context.Background(), func(context.Context) error { return nil }))
 }
 
 // requireRecovery checks that one run of the janitor repairs the cluster, and that another

@@ -21,6 +21,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/remote/engine"
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
 	"github.com/shearpin/shearpin/rebalance/internal/users"
+	"github.com/shearpin/shearpin/rebalance/internal/util/loopback"
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
@@ -39,7 +40,8 @@ type clientPort struct {
 //
 // If the nodes use TLS, the port needs a certificate too. Without one, open logs a warning and
 // returns nil, nil. But if the user has asked for the port by configuring its address, a missing
-// certificate is an error.
+// certificate is an error. The same warning replaces the default port on the loopback interface if
+// no node is there.
 func (p *clientPort) open(ctx context.Context) (*mgmt.Server, error) {
 	m := p.config.Management
 	if m.Disabled {
@@ -47,6 +49,16 @@ func (p *clientPort) open(ctx context.Context) (*mgmt.Server, error) {
 	}
 	if m.Listener != nil {
 		m.Listen = m.Listener.Addr().String()
+	}
+	if m.Listen == "" && m.Advertise == "" {
+		isLocal, err := p.hasLoopbackNode(ctx)
+		if err != nil {
+			return nil, err
+		}
+		if !isLocal {
+			p.nodes.Log.With("part", "management").Warn("management_port_missing", "err", errNoListenAddress)
+			return nil, nil
+		}
 	}
 	encrypt, err := settings.ManagementTLS(p.config)
 	if errors.Is(err, settings.ErrNoCertificate) && m.Listen == "" {
@@ -80,6 +92,21 @@ func (p *clientPort) open(ctx context.Context) (*mgmt.Server, error) {
 }
 
 const loopbackHost = "127.0.0.1"
+
+var errNoListenAddress = errors.New("the nodes aren't on loopback addresses, so the port needs an address that their clients can reach: " +
+	"set management.listen")
+
+// hasLoopbackNode reports whether a configured or stored node has a loopback address, so that all
+// clients must be on this machine. Otherwise a loopback address in the map would make remote
+// clients send their passwords to whatever listens on that port of their own machines.
+func (p *clientPort) hasLoopbackNode(ctx context.Context) (bool, error) {
+	doc, _, err := p.nodes.Members.Read(ctx)
+	if err != nil {
+		return false, err
+	}
+	return slices.ContainsFunc(p.config.Nodes, func(n Node) bool { return loopback.Is(n.Addr) }) ||
+		slices.ContainsFunc(doc.Members, func(m Member) bool { return loopback.Is(m.Addr) }), nil
+}
 
 // listenForClients opens the listener for the management port. If no address is given, it listens
 // on the loopback interface. It then prefers the port that clients were last told to use, and falls

@@ -169,6 +169,27 @@ func (fc *fakeCluster) replaceManager() {
 	fc.open(4)
 }
 
+func TestTheNextManagerResumesARebalanceWhoseTakeoverCloseHasAwaited(t *testing.T) {
+	inResumingCluster(t, 8, func(t *testing.T, fc *fakeCluster) {
+		fc.world.setGate(func(_ context.Context, op fakeOp) error {
+			if op.What == "takeover" {
+				<-time.After(time.Second)
+			}
+			return nil
+		})
+		run := fc.start()
+		actortest.Elapse(time.Second / 2)
+		require.NoError(t, fc.cluster.Close(t.Context()))
+		fc.open(4)
+		actortest.Elapse(time.Minute)
+		reports, err := fc.cluster.Reports(t.Context())
+		require.NoError(t, err)
+		require.Len(t, reports, 2)
+		assert.Positive(t, reports[1].Moves)
+		assert.Equal(t, []any{Complete, run.ID()}, []any{reports[0].Outcome, reports[0].RetryOf})
+	})
+}
+
 func TestTheNextManagerResumesARebalance(t *testing.T) {
 	inResumingCluster(t, 8, func(t *testing.T, fc *fakeCluster) {
 		fc.stuckAt(5)

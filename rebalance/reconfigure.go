@@ -27,6 +27,7 @@ func (c *Cluster) Reconfigure(ctx context.Context, config Config) (restart []str
 }
 
 func (c *Cluster) reconfigure(ctx context.Context, config Config) (restart []string, err error) {
+	config.TLSSource, config.Peers = c.sources.guard(config.TLSSource), c.sources.guard(config.Peers)
 	if config, err = settings.Check(config); err != nil {
 		return nil, err
 	}

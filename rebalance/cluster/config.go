@@ -51,7 +51,8 @@ type Config struct {
 	// TLS encrypts the connections to all nodes. Nil means plain TCP, unless TLSSource is set.
 	TLS *tls.Config
 	// TLSSource replaces TLS. It is called for each connection, so certificates can change while
-	// the cluster is open. It must not block. See [kv.Endpoint] and [kv.TLSFiles].
+	// the cluster is open. It should not block, because the connection waits for it without a
+	// timeout. A call that does block may outlive the cluster. See [kv.Endpoint] and [kv.TLSFiles].
 	TLSSource func() (*tls.Config, error)
 	// Peers returns this manager's certificate and the CA that signed the agents' certificates. It
 	// is called for each connection to an agent. Nil means no encryption, which agents accept only
@@ -98,8 +99,9 @@ type Config struct {
 	// manager changes a bucket, it checks whether the bucket's nodes have a newer map than the
 	// store. If they do, call rebalance.Cluster.Adopt to update the store.
 	Supersede bool
-	// Log gets one line per state change; nil discards them. Its handler must not block, because
-	// the work that logs a line waits for it.
+	// Log gets one line per state change. Its handler must not block, because the work that logs a
+	// line waits for it. Nil discards the lines, with one exception: if the cluster's top supervisor
+	// gives up, it reports that to slog.Default().
 	Log *slog.Logger
 	// Metrics is where the cluster registers its metrics, for as long as it is open.
 	// docs/monitoring.md lists them. Nil means no metrics. If several clusters share a registerer,
@@ -244,11 +246,11 @@ type Compaction struct {
 // Clients reject a map that has no management port. So every map lists the manager as an extra
 // node, which offers this port and holds no data.
 type Management struct {
-	// Listen is the host:port to listen on. If it is empty, the manager picks a free port on
-	// 127.0.0.1, and prefers the port that it used last time.
+	// Listen is the host:port to listen on. If it is empty and a node has a loopback address, the
+	// manager picks a free port on 127.0.0.1, and prefers the port that it used last time.
 	//
-	// Clients on other machines can't reach 127.0.0.1. They can still use a bucket, but an SDK's
-	// Cluster.WaitUntilReady needs the management port, and times out.
+	// If it is empty and no node has a loopback address, the port is off, as with Disabled. Clients
+	// can still use a bucket, but an SDK's Cluster.WaitUntilReady needs the port, and times out.
 	Listen string
 	// Advertise is the host:port that clients are given, if it differs from Listen. It is required
 	// if Listen is a wildcard address.

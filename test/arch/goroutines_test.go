@@ -24,7 +24,8 @@ var safeCallbacks = []string{
 	// These recover panics.
 	"task.Guard", "kv.Abort", "interrupt", "m.unregister", "others", "ht.expiring.Go",
 	// These end a context or a wait.
-	"cancel", "close", "done", "end", "giveUp", "m.endRenewals", "l.lose", "o.signal", "p.beginStep", "time.AfterFunc",
+	"cancel", "s.cancel", "a.sources.cancel", "close", "done", "end", "giveUp", "m.endRenewals", "l.lose", "o.signal", "p.beginStep",
+	"time.AfterFunc",
 	// These only update a map.
 	"c.holds.add", "system.ProcessRegistry.Remove",
 }

@@ -38,7 +38,34 @@ func TestOpenRefusesTheStoreOfAnotherCluster(t *testing.T) {
 		before, staging := e.storeEntries(), e.config(rebalance.Node{Name: "n0", Addr: "staging" + enginePort})
 		staging.Name = "staging"
 		require.ErrorContains(t, e.openError(staging), `that cluster is named "prod"`)
+		staging.Name = ""
+		require.ErrorIs(t, e.openError(staging), rebalance.ErrForeignStore)
 		assert.Equal(t, before, e.storeEntries())
+	})
+}
+
+func TestSeedsWithoutANameAddNoNodeToAnotherCluster(t *testing.T) {
+	withEnv(t, false, func(t *testing.T, e *testEnv) {
+		prod, nodes := e.closedProd(), e.startNew("test0", "test1")
+		config := e.config(nodes[0])
+		config.NodesOnlySeed = true
+		c := e.open(config)
+		require.ErrorIs(t, c.AddNode(e.ctx, nodes[1]), rebalance.ErrForeignStore)
+		assert.Equal(t, prod.Nodes, c.Nodes())
+		require.NoError(t, c.Close(e.ctx))
+
+		config.Nodes = prod.Nodes
+		require.NoError(t, e.open(config).AddNode(e.ctx, nodes[1]))
+	})
+}
+
+func TestRemoteNodesAdvertiseNoLoopbackAddress(t *testing.T) {
+	withEnv(t, false, func(t *testing.T, e *testEnv) {
+		config := e.closedProd()
+		config.Nodes, config.Management = nil, rebalance.Management{}
+		c := e.open(config)
+		require.Empty(t, c.ManagementAddr())
+		require.NoError(t, c.Await(e.ctx, rebalance.Healthy))
 	})
 }
 

@@ -151,21 +151,12 @@ func TestReconcileLeavesAnotherClustersStoreAlone(t *testing.T) {
 		l.boot("x", "x")
 		l.boot("y", "y")
 		l.want("x", "y")
-		reopen := func(name string, onlySeed bool) {
-			require.NoError(t, l.manager.Close(l.ctx))
-			config := l.config(l.wantNodes("x", "y")...)
-			config.Name = name
-			config.NodesOnlySeed = onlySeed
-			l.manager = l.open(config)
-		}
-		for _, onlySeed := range []bool{true, false, false} { // the last Open finds x and y among the members
-			reopen("", onlySeed)
-			l.keepCalling(5)
-			require.ErrorIs(t, l.result.Loss, rebalance.ErrForeignStore)
-			require.ErrorContains(t, l.result.Loss, "Config.Name")
-			require.ElementsMatch(t, []string{"a", "b", "c"}, l.status().Buckets[0].Servers)
-		}
-		reopen("shop", true)
+		l.reopen("")
+		l.keepCalling(5)
+		require.ErrorIs(t, l.result.Loss, rebalance.ErrForeignStore)
+		require.ErrorContains(t, l.result.Loss, "Config.Name")
+		require.ElementsMatch(t, []string{"a", "b", "c"}, l.status().Buckets[0].Servers)
+		l.reopen("shop")
 		l.until("convergence", l.hasConverged)
 	})
 }

@@ -27,6 +27,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/test/memnet"
+	"github.com/shearpin/shearpin/test/support/testbed"
 )
 
 const (
@@ -197,7 +198,7 @@ func (w *world) close() {
 	close(w.buried)
 	ctx, cancel := context.WithTimeout(w.t.Context(), bound)
 	defer cancel()
-	require.NoError(w.t, w.cluster.Close(ctx), "the manager does not end")
+	require.NoError(w.t, testbed.Crash(ctx, w.cluster), "the manager does not end")
 }
 
 // client opens a client connection to a node.

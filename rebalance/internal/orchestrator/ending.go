@@ -28,7 +28,7 @@ type endStep struct {
 
 // handleRebalanceEnd handles the rebalancer's report, or a substitute if the rebalancer died.
 func (o *orchestrator) handleRebalanceEnd(c *actors.Context, report cluster.Report) {
-	if o.run == nil || o.run.id != report.ID || o.run.over {
+	if o.run == nil || o.run.id != report.ID || o.run.over || o.suspends(report) {
 		return
 	}
 	switch request := o.run.order; {

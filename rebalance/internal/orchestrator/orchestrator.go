@@ -26,6 +26,10 @@ type orchestrator struct {
 	run     *runningRebalance
 	// deferred are the calls that are waiting for the running rebalance to yield.
 	deferred []deferredCall
+	// isClosing is set once the manager has begun to close. The calls in closers wait for the
+	// running rebalance's takeovers.
+	isClosing bool
+	closers   []actors.From
 
 	// janitorReport is the janitor's last report, and janitorTimer starts its next periodic run.
 	janitorReport cluster.JanitorReport
@@ -187,6 +191,8 @@ func (o *orchestrator) HandleCall(c *actors.Context, from actors.From, msg any) 
 			break
 		}
 		from.Fail(o.machine.whyBusy())
+	case closeCall:
+		o.handleClose(c, from)
 	case urgentCall:
 		return o.handleUrgent(c, from, m.call)
 	default:
@@ -196,8 +202,12 @@ func (o *orchestrator) HandleCall(c *actors.Context, from actors.From, msg any) 
 }
 
 // start starts a rebalance, which cancels a pending retry. It returns false if another
-// operation is running.
+// operation is running, or the manager is closing.
 func (o *orchestrator) start(c *actors.Context, caller int, run *runningRebalance) bool {
+	if o.isClosing {
+		o.perform(c, []orchestratorEffect{answerCaller{ID: caller, Err: cluster.ErrClosed}})
+		return false
+	}
 	effects, accepted := o.machine.start(caller, run.id)
 	if accepted {
 		run.started, run.state.Keep = c.Clock().Now(), run.order.Keep

@@ -145,6 +145,8 @@ type runningRebalance struct {
 	pid   *actors.PID
 	// The field over means that the rebalance has ended, and that its report is being saved.
 	over bool
+	// isSuspended means that the rebalancer has stopped because the manager is closing.
+	isSuspended bool
 	// stopped is the reason why the manager itself has stopped the rebalance. It is nil if the
 	// rebalance wasn't stopped, or if a caller stopped it with [Run.Stop].
 	stopped error

@@ -24,6 +24,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/test/engine/daemon"
 	"github.com/shearpin/shearpin/test/memnet"
+	"github.com/shearpin/shearpin/test/support/testbed"
 )
 
 // shape is the kind of cluster.
@@ -488,7 +489,7 @@ func (w *world) stopManager() {
 	w.kill("manager", func(ctx context.Context) error {
 		w.stopReconciling()
 		w.endLease()
-		return w.manager.Close(ctx)
+		return testbed.Crash(ctx, w.manager)
 	})
 	if w.halted {
 		w.around.readOnly.Store(false)

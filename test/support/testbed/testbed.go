@@ -128,6 +128,14 @@ func Close(c interface{ Close(context.Context) error }) error {
 	return c.Close(ctx)
 }
 
+// Crash ends a manager without letting its takeovers finish, and waits until it has ended.
+func Crash(ctx context.Context, manager *rebalance.Cluster) error {
+	ended, cancel := context.WithCancel(ctx)
+	cancel()
+	_ = manager.Close(ended) // it reports what it has interrupted
+	return manager.Close(ctx)
+}
+
 // StartEngine starts an embedded node on a host, with its data in dir. Like a real engine, it opens
 // no bucket by itself. tune may change its options.
 func (b *Bed) StartEngine(name, host, dir string, tune func(*kvnode.Options)) *kvnode.Node {
