@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"path/filepath"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -166,6 +167,10 @@ func openCluster(ctx context.Context, config Config, sources *tlsSources) (*Clus
 		config.Store = own
 	}
 	_, isVolatile := config.Store.(volatileStore)
+	folder, err := divergedFolder(config)
+	if err != nil {
+		return nil, err
+	}
 	config.Store = catalog.Settling(config.Store, config.Log)
 	owner, err := ownerOf(ctx, config)
 	if err != nil {
@@ -177,7 +182,7 @@ func openCluster(ctx context.Context, config Config, sources *tlsSources) (*Clus
 	}
 	c := newCluster(config, documents, (*Cluster).sockets)
 	c.nodes.Warmups.Total, c.janitor.TotalSave = given.Ready > 0, given.Apply > 0
-	c.owner, c.sources = &owner, sources
+	c.owner, c.sources, c.janitor.DivergedFolder = &owner, sources, folder
 	c.own, c.leadership.Volatile = own, isVolatile
 	if err := c.watchFormat(ctx); err != nil {
 		return nil, errors.Join(err, c.system.Close(ctx), c.closeStore())
@@ -187,6 +192,16 @@ func openCluster(ctx context.Context, config Config, sources *tlsSources) (*Clus
 		return nil, errors.Join(err, c.system.Close(ctx), c.closeStore())
 	}
 	return c.start(ctx)
+}
+
+// divergedFolder returns [Config].DivergedFolder or its default. Without a folder, a crash of an
+// engine could leave vbuckets offline, because their diverged copies couldn't be replaced.
+func divergedFolder(config Config) (string, error) {
+	file := store.FilePath(config.Store)
+	if config.DivergedFolder != "" || file == "" {
+		return config.DivergedFolder, nil
+	}
+	return filepath.Abs(filepath.Join(filepath.Dir(file), "diverged"))
 }
 
 func (c *Cluster) stateSet(bucket, node string, s workercmd.CopyState) {

@@ -28,6 +28,10 @@ import (
 // config asks for, or the error is a *[BucketSizeError]. If several members have such a bucket,
 // their documents can't be merged, and the error is a *[SeparateBucketsError].
 //
+// The bucket also keeps the documents in any files of it that the members have, for example from a
+// manager that had no store. If those files lack the active copy of a vbucket, the error is
+// [ErrLossNotAllowed]. Add all nodes that held the bucket, and then create it.
+//
 // An ephemeral or Magma bucket is refused while a standby manager runs a release that is too old
 // for such buckets, because that standby could no longer open the store.
 //

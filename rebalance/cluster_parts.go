@@ -319,7 +319,7 @@ func (c *Cluster) newJanitor(snapshot *orchestrator.Snapshot) *janitor.Janitor {
 	n := c.nodes
 	return janitor.New(&janitor.Parts{
 		System: c.system, Limits: c.limits, Log: c.log, Members: c.members,
-		Buckets: c.buckets, Store: c.store, DivergedFolder: c.config.DivergedFolder,
+		Buckets: c.buckets, Store: c.store,
 		Staleness: n.Staleness, Workers: n.Workers, Creator: n.Creator,
 		Demoter: n.Demoter, Engines: n.Engines, Eraser: n.Eraser, Router: c.router, Mirror: c.mirror, Unknown: n.Unknown,
 		Retirer: n.Retirer, Guard: n.Guard, Health: c.health, Needed: n.Needed(c.nodesChanged),

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"path/filepath"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -201,4 +202,20 @@ func TestPrintingAConfigOrClusterDoesNotShowThePassword(t *testing.T) {
 		}
 	}
 	require.NoError(t, cluster.system.Close(t.Context()))
+}
+
+func TestDivergedChangesAreSavedNextToTheStoreFileByDefault(t *testing.T) {
+	folder := t.TempDir()
+	file, err := store.OpenFile(filepath.Join(folder, "cluster.db"))
+	require.NoError(t, err)
+	defer file.Close()
+	for given, wanted := range map[string]string{"": filepath.Join(folder, "diverged"), "elsewhere": "elsewhere"} {
+		c, err := Open(t.Context(), Config{
+			Nodes: []Node{fakeNodeNamed(0)}, Store: file, DivergedFolder: given, Management: Management{Disabled: true},
+			Dial: func(context.Context, string, string) (net.Conn, error) { return nil, net.ErrClosed },
+		})
+		require.NoError(t, err)
+		assert.Equal(t, wanted, c.janitor.DivergedFolder)
+		require.NoError(t, c.Close(t.Context()))
+	}
 }

@@ -86,6 +86,8 @@ type Bucket struct {
 	// AnyVBuckets allows a number of vbuckets that isn't a power of two up to 32,768, so that such
 	// a bucket can be restored from its backup.
 	AnyVBuckets bool `json:"any_vbuckets,omitempty"`
+	// AllowLoss allows the bucket to be created on existing files that lack some of its vbuckets.
+	AllowLoss bool `json:"allow_loss,omitempty"`
 	// Replicas defaults to 1.
 	Replicas   *int   `json:"replicas"`
 	QuotaBytes int64  `json:"quota_bytes,omitempty"`

@@ -509,8 +509,10 @@ func (e *LostVBuckets) Error() string {
 		lost, strings.Join(e.FailedOver, ", "))
 }
 
-// ErrLossNotAllowed means that a node wasn't removed, because it may have data that no other node
-// has and that couldn't be saved. To accept the loss, set [Removal].AllowLoss.
+// ErrLossNotAllowed means that a call was refused, because it could lose data. Either a node to be
+// removed may have data that no other node has and that couldn't be saved, or a new bucket's
+// existing files lack some vbuckets. To accept the loss, set [Removal].AllowLoss or
+// [BucketConfig].AllowLoss.
 var ErrLossNotAllowed = errors.New("to accept the loss, add --allow-loss")
 
 // StoppedByFailover is the cause in the report of a rebalance that was stopped to make way for a

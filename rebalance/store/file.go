@@ -49,6 +49,16 @@ func OpenFile(path string) (Store, error) {
 	return New(disk)
 }
 
+// FilePath returns the path that [OpenFile] was given for a store, or "" for any other store.
+func FilePath(s Store) string {
+	if onDisk, ok := s.(*diskStore); ok {
+		if file, ok := onDisk.disk.(*fileDisk); ok {
+			return file.path
+		}
+	}
+	return ""
+}
+
 // A new store file is first written under a temporary name, and then linked to its real name. So if
 // the process is killed meanwhile, there is either a complete store or none. On a file system
 // without hard links, the file is created in place instead.

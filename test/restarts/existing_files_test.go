@@ -3,7 +3,9 @@ package restarts
 import (
 	"cmp"
 	"errors"
+	"fmt"
 	"os"
+	"slices"
 	"testing"
 
 	"github.com/stretchr/testify/assert"
@@ -63,6 +65,50 @@ func TestFilesOfFewerVBucketsAreRefused(t *testing.T) {
 		assert.Equal(t, 4, size.Has)
 		require.NoError(t, f.manager.CreateBucket(t.Context(), bucket))
 		f.send(mcbp.OpGet, 0, "x")
+	})
+}
+
+func TestFilesThatLackActivesAreRefusedUntilTheirNodeIsAdded(t *testing.T) {
+	for replicas := range 2 {
+		t.Run(fmt.Sprint(replicas, " replicas"), func(t *testing.T) {
+			inFleet(t, 2, kvnode.Version80, func(t *testing.T, f *fleet) {
+				bucket := rebalance.BucketConfig{Name: "b", VBuckets: 16, Replicas: replicas}
+				require.NoError(t, f.manager.CreateBucket(t.Context(), bucket))
+				chains, absent := f.chains(), f.config.Nodes[1]
+				vb := uint16(slices.IndexFunc(chains, func(c vbmap.Chain) bool { return c.Active() == absent.Name }))
+				_, err := f.connect(absent.Name).Set(t.Context(), vb, "order", []byte("paid"), 0, 0, 0)
+				require.NoError(t, err)
+				f.config.Nodes = f.config.Nodes[:1]
+				f.startOver(func() {})
+				for range 2 { // the first attempt leaves the files loaded
+					require.ErrorIs(t, f.manager.CreateBucket(t.Context(), bucket), rebalance.ErrLossNotAllowed)
+				}
+				require.NoError(t, f.manager.AddNode(t.Context(), absent))
+				require.NoError(t, f.manager.CreateBucket(t.Context(), bucket))
+				_, err = f.connect(f.chains()[vb].Active()).Get(t.Context(), vb, "order")
+				require.NoError(t, err)
+			})
+		})
+	}
+}
+
+func TestTheAcceptedLossOfExistingVBucketsIsReported(t *testing.T) {
+	inFleet(t, 2, kvnode.Version80, func(t *testing.T, f *fleet) {
+		bucket := rebalance.BucketConfig{Name: "b", VBuckets: 16}
+		require.NoError(t, f.manager.CreateBucket(t.Context(), bucket))
+		f.config.Nodes = f.config.Nodes[:1]
+		f.startOver(func() {})
+		bucket.AllowLoss = true
+		require.ErrorContains(t, f.manager.CreateBucket(t.Context(), bucket), "has been created")
+		run, err := f.manager.Rebalance(t.Context(), rebalance.Request{AllowLoss: true})
+		require.NoError(t, err)
+		report, err := run.Wait(t.Context())
+		require.NoError(t, err)
+		require.NoError(t, report.Err)
+		status, err := f.manager.Status(t.Context())
+		require.NoError(t, err)
+		require.Len(t, status.Buckets[0].Losses, 1)
+		assert.Len(t, status.Buckets[0].Losses[0].VBuckets, 8)
 	})
 }
 

@@ -71,6 +71,8 @@ type bucketsCreateCommand struct {
 	Copy     rebalance.CopyMethod `placeholder:"METHOD" help:"How rebalances build copies: dcp (default) streams documents; files copies data files, and needs full_eviction."`
 	Backend  string               `placeholder:"NAME" help:"Use the storage back end magma, which is untested. Cannot be changed later."`
 
+	AllowLoss bool `help:"Create the bucket even if the nodes have old files of it that lack some vbuckets."`
+
 	bucketSettingFlags
 	creation
 }
@@ -99,7 +101,7 @@ func (c *bucketsCreateCommand) validate() error {
 }
 
 func (c *bucketsCreateCommand) run(s streams) int {
-	bucket, done := settings.Merge(client.Bucket{Name: c.Name}, c), "created "+c.Name
+	bucket, done := settings.Merge(client.Bucket{Name: c.Name, AllowLoss: c.AllowLoss}, c), "created "+c.Name
 	return call(&c.managerFlags, s, func(api *client.Client, ctx context.Context) (client.NewBucket, error) {
 		made, refusal := api.CreateBucket(ctx, bucket)
 		if !c.mayExist(refusal) {

@@ -71,6 +71,10 @@ func (c *Control) createBucket(ctx context.Context, config cluster.BucketConfig)
 	if errors.Is(err, cluster.ErrMembersChanging) { // don't wrap it, or the caller would create the bucket again
 		return fmt.Errorf("bucket %q has been created, but is not ready yet, because %s", config.Name, err.Error())
 	}
+	if err == nil && problem != nil && config.AllowLoss {
+		return fmt.Errorf("bucket %q has been created, but its lost vbuckets stay offline until you rebalance with --allow-loss: %w",
+			config.Name, problem)
+	}
 	if err := cmp.Or(err, problem); err != nil {
 		return err
 	}
@@ -122,7 +126,7 @@ func (c *Control) createEverywhere(ctx context.Context, config cluster.BucketCon
 	if len(used) == 0 && !config.AnyVBuckets && !settings.IsUsualVBuckets(config.VBuckets) {
 		return settings.WrongBucketSize(config)
 	}
-	config.AnyVBuckets = false // it isn't a setting of the bucket
+	config.AnyVBuckets, config.AllowLoss = false, false // they aren't settings of the bucket
 	asked := config
 	if config, err = c.Creator.KeepSettings(ctx, lists.Exclude(names, made...), asked); err != nil {
 		return err

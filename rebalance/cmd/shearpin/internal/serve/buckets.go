@@ -32,7 +32,8 @@ func (m *Manager) createBucket(ctx context.Context, _ *http.Request, b client.Bu
 	if b.Replicas == nil {
 		b.Replicas = new(config.DefaultReplicas)
 	}
-	err := m.cluster.CreateBucket(ctx, settings.Merge(rebalance.BucketConfig{Name: b.Name, AnyVBuckets: b.AnyVBuckets}, b))
+	wanted := rebalance.BucketConfig{Name: b.Name, AnyVBuckets: b.AnyVBuckets, AllowLoss: b.AllowLoss}
+	err := m.cluster.CreateBucket(ctx, settings.Merge(wanted, b))
 	if errors.Is(err, store.ErrConflict) {
 		err = &client.Problem{Code: client.CodeExists, Text: fmt.Sprintf("bucket %q exists", b.Name), Field: "name", Value: b.Name}
 	}
