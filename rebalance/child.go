@@ -40,7 +40,8 @@ const (
 // Child refuses [Management].Listener, because a restart would find that listener closed.
 func Child(id string, config Config, ready func(*Cluster)) (supervisor.ChildSpec, error) {
 	if config.Management.Listener != nil {
-		return supervisor.ChildSpec{}, &ManagementError{Field: "Listener", Err: errors.New("can't be used again after a restart: set Listen")}
+		reason := errors.New("can't be used again after a restart: set Listen")
+		return supervisor.ChildSpec{}, &ManagementError{Field: "Listener", Err: reason}
 	}
 	config, err := checkChild(config)
 	if err != nil {

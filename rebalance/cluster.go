@@ -436,8 +436,8 @@ func (c *Cluster) ResumesRebalances() bool { return c.control.Resumes() }
 // call Close.
 //
 // Close first lets the takeovers finish that have begun, for as long as ctx and
-// [MoveLimits].Takeover allow. If it has to interrupt one, that vbucket may be unavailable until the
-// next Open, and Close returns an error.
+// [MoveLimits].Takeover allow. If it has to interrupt one, that vbucket may be unavailable until
+// the next Open, and Close returns an error.
 //
 // Calls that are in progress fail with [ErrClosed], and subscriptions to the cluster's events end.
 // A second Close only waits for anything that is still running.

@@ -28,8 +28,8 @@ import (
 // If config.NodesOnlySeed is set and the cluster has already been set up, openStore clears
 // config.Nodes, so that those nodes are ignored.
 func openStore(ctx context.Context, config *Config) (*store.Buckets, error) {
-	// Without nodes, the caller may only be renaming the cluster. Seeds without a name prove nothing
-	// either way: see [owner].
+	// Without nodes, the caller may only be renaming the cluster. Seeds without a name prove
+	// nothing either way: see [owner].
 	if len(config.Nodes) > 0 && (config.Name != "" || !config.NodesOnlySeed) {
 		if err := nodes.CheckOwner(ctx, config.Store, config.Name, config.Nodes); err != nil {
 			return nil, fmt.Errorf("rebalance: %w", err)

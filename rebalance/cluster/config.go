@@ -100,8 +100,8 @@ type Config struct {
 	// store. If they do, call rebalance.Cluster.Adopt to update the store.
 	Supersede bool
 	// Log gets one line per state change. Its handler must not block, because the work that logs a
-	// line waits for it. Nil discards the lines, with one exception: if the cluster's top supervisor
-	// gives up, it reports that to slog.Default().
+	// line waits for it. Nil discards the lines, with one exception: if the cluster's top
+	// supervisor gives up, it reports that to slog.Default().
 	Log *slog.Logger
 	// Metrics is where the cluster registers its metrics, for as long as it is open.
 	// docs/monitoring.md lists them. Nil means no metrics. If several clusters share a registerer,

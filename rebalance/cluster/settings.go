@@ -53,9 +53,10 @@ type BucketConfig struct {
 	// AnyVBuckets allows any number of vbuckets up to 65,535, so that a bucket with such a number
 	// can be restored from its backup. rebalance.Cluster.BucketLimits says what then doesn't work.
 	AnyVBuckets bool `json:"-"`
-	// AllowLoss allows the bucket to be created on existing files that lack the active copies of some
-	// vbuckets, because their nodes are gone for good. Vbuckets without any copy are then lost: the
-	// creation reports them as an error, and a rebalance with [Request].AllowLoss recreates them.
+	// AllowLoss allows the bucket to be created on existing files that lack the active copies of
+	// some vbuckets, because their nodes are gone for good. Vbuckets without any copy are then
+	// lost: the creation reports them as an error, and a rebalance with [Request].AllowLoss
+	// recreates them.
 	AllowLoss bool `json:"-"`
 	// Replicas is how many copies there are besides the active, 0 to 3.
 	Replicas int

@@ -8,6 +8,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
@@ -45,7 +46,7 @@ func (e *testEnv) inTakeover(takes time.Duration) *rebalance.Cluster {
 		if err != nil {
 			return nil, err
 		}
-		return slowTakeover{conn, func() { reach(); <-time.After(takes) }}, nil
+		return slowTakeover{conn, func() { reach(); <-time.After(takes) }}, nil // in virtual time
 	}
 	c := e.open(config)
 	require.NoError(e.t, c.CreateBucket(e.ctx, rebalance.BucketConfig{Name: bucket, VBuckets: 2}))
@@ -58,6 +59,7 @@ func (e *testEnv) inTakeover(takes time.Duration) *rebalance.Cluster {
 	case <-e.ctx.Done():
 		require.Fail(e.t, "no takeover has begun")
 	}
+	synctest.Wait()
 	return c
 }
 

@@ -62,7 +62,7 @@ func TestStreamsNeedAPrivilege(t *testing.T) {
 
 // Without that privilege, engines would leave the scope _system out of every stream.
 func TestAReplicationNeedsThePrivilegeForSystemCollections(t *testing.T) {
-	on := realEngine(t)
+	on := realEngine(t, "privilege for system collections")
 	on.mustBeOurs(t)
 	b := createOn(t, on)
 	require.NoError(t, b.EnableTraffic(t.Context()))
