@@ -131,7 +131,8 @@ func (c *Cluster) FlushBucket(ctx context.Context, bucket string, options ...Era
 	return c.erase(ctx, bucket, false, options)
 }
 
-// DeleteBucket deletes a bucket with all its documents. Otherwise it is like [Cluster.FlushBucket].
+// DeleteBucket deletes a bucket with all its documents, and takes the roles for it away from all
+// users. Otherwise it is like [Cluster.FlushBucket].
 // A new bucket of the same name can be created at once. Nodes may keep a few small files that have
 // no documents.
 func (c *Cluster) DeleteBucket(ctx context.Context, bucket string, options ...EraseOption) (BucketChange, error) {

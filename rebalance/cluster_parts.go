@@ -289,6 +289,7 @@ func (c *Cluster) newRemote(documents *store.Buckets, local *bucketworker.Pool) 
 func (c *Cluster) newUsers() *users.Service {
 	return &users.Service{
 		Stored: catalog.Keep[users.List](c.store, users.Name), Members: c.members, Agents: c.router.Remote, Manager: c.leadership.Manager,
+		Removed: catalog.Keep[[]string](c.store, users.RemovedKey), Send: c.commands.Send,
 		Health: c.health, Mirror: c.mirror, Log: c.log.With("part", users.Name),
 		Delivered: func() {
 			if c.management != nil {
@@ -338,6 +339,7 @@ func (c *Cluster) newControl(snapshot *orchestrator.Snapshot) *orchestrator.Cont
 		Demoter: n.Demoter, Durable: &n.Durable, Engines: n.Engines, Eraser: n.Eraser, Mirror: c.mirror, Unknown: n.Unknown,
 		Router: c.router, Retirer: n.Retirer, Guard: n.Guard, Leadership: c.leadership, NodeStatuses: n.NodeStatuses, Warmups: n.Warmups,
 		Events: c.events, ReplicationEvents: c.replicationEvents, NodesChanged: c.nodesChanged, NodesReturned: c.nodesReturned,
+		RevokeRoles: c.users.RevokeBucket,
 		Rebalances: &rebalancer.Parts{
 			Limits: c.limits, Log: c.log, Settings: &c.settings, Throttle: &c.throttle, Members: c.members, Buckets: c.buckets,
 			Workers: n.Workers, Router: c.router, Guard: n.Guard, Health: c.health, Needed: n.Needed(c.nodesChanged),

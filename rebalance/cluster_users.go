@@ -28,8 +28,8 @@ func (c *Cluster) EditUser(ctx context.Context, name string, edit cluster.UserEd
 }
 
 // RemoveUser deletes an account. Engines don't close the connections that the user already has, but
-// refuse all requests on them. If you later give the same name to a new user, those connections
-// work again.
+// refuse all requests on them. A new user of the same name would make them work again. So
+// [Cluster.AddUser] refuses the name until every node has confirmed that they are closed.
 func (c *Cluster) RemoveUser(ctx context.Context, name string) error {
 	return c.change(ctx, func(ctx context.Context) error { return c.users.Remove(ctx, name) })
 }

@@ -54,6 +54,8 @@ type conn struct {
 	// again when the RBAC file changes. It is nil on ordinary connections, and for the node's own
 	// account, [Options].User.
 	streamer atomic.Pointer[streamer]
+	// loggedIn is the field user, for other goroutines.
+	loggedIn atomic.Pointer[string]
 	// wake tells the pump that there may be something to do.
 	wake chan struct{}
 	// done is closed by close.

@@ -154,6 +154,7 @@ func (c *conn) saslStep(f mcbp.Frame) *mcbp.Packet {
 // queues the answer itself, and returns nil, so that no announcement can overtake the answer.
 func (c *conn) letIn(user string, answer *mcbp.Packet) *mcbp.Packet {
 	c.authenticated, c.user = true, user
+	c.loggedIn.Store(&user)
 	c.reply(answer)
 	c.announce()
 	return nil

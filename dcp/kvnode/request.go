@@ -141,6 +141,8 @@ func (c *conn) command(f mcbp.Frame) *mcbp.Packet {
 	switch {
 	case f.Opcode() == mcbp.OpStat && string(f.Key()) == threadsGroup:
 		return c.statThreads(f)
+	case f.Opcode() == mcbp.OpStat && string(f.Key()) == connectionsGroup:
+		return c.statConnections(f)
 	case b == nil:
 		return c.answer(f, mcbp.StatusNoBucket)
 	case b.guardrail() != mcbp.StatusSuccess && writesData(f.Opcode()):
@@ -582,7 +584,7 @@ func (v Version) privilegeFor(f mcbp.Frame) string {
 	case mcbp.OpSetDataIngress:
 		return "BucketThrottleManagement"
 	case mcbp.OpStat:
-		if strings.HasPrefix(string(f.Key()), bucketDetailsGroup) || string(f.Key()) == threadsGroup {
+		if group := string(f.Key()); strings.HasPrefix(group, bucketDetailsGroup) || group == threadsGroup || group == connectionsGroup {
 			return "Stats"
 		}
 		return "SimpleStats"

@@ -7,8 +7,10 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"maps"
 	"os"
 	"slices"
+	"strconv"
 	"strings"
 
 	"github.com/xdg-go/scram"
@@ -238,4 +240,20 @@ func documentPrivileges(op mcbp.Opcode) (first, second string) {
 		return "Upsert", ""
 	}
 	return "", ""
+}
+
+// connectionsGroup is a stat group that can be requested without selecting a bucket.
+const connectionsGroup = "connections"
+
+// statConnections describes the connections of the users in the node's files, by their user only.
+func (c *conn) statConnections(f mcbp.Frame) *mcbp.Packet {
+	c.node.mu.Lock()
+	all := slices.Collect(maps.Keys(c.node.conns))
+	c.node.mu.Unlock()
+	for i, other := range all {
+		if user := other.loggedIn.Load(); user != nil && *user != "" {
+			c.stats(f).add(strconv.Itoa(i), fmt.Sprintf(`{"user":{"domain":"local","name":%q}}`, "<ud>"+*user+"</ud>"))
+		}
+	}
+	return c.answer(f, mcbp.StatusSuccess)
 }

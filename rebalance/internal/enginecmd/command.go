@@ -126,6 +126,7 @@ var Kinds = []Kind{
 	kind[ReadMap]("read_map", reads),
 	kind[ReadManifest]("read_manifest", reads),
 	kind[ReadFeatures]("read_features", reads),
+	kind[CountLogins]("count_logins", reads),
 	kind[ReadGuest]("read_guest", reads),
 	kind[Survey]("survey", reads),
 	kind[MeasureDisk]("measure_disk", reads),

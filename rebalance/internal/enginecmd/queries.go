@@ -1,7 +1,9 @@
 package enginecmd
 
 import (
+	"cmp"
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"slices"
@@ -51,6 +53,27 @@ func Counters(send Send, node, bucket, group string, wanted func(name string) bo
 // Without it, one lost reply would block all further polls, and the operation would seem to have
 // stalled.
 const countersLimit = 2 * stall.Interval
+
+// CountLogins asks how many connections are logged in as each of these users. It is sent without a
+// bucket.
+type CountLogins struct {
+	Users []string `json:"users"`
+}
+
+// Do implements [Command].
+func (c CountLogins) Do(ctx context.Context, at Engine) (map[string]int, error) {
+	counts := map[string]int{}
+	var malformed error
+	err := at.Stats(ctx, "connections", func(_, value string) {
+		var connection struct{ User struct{ Name string } }
+		malformed = cmp.Or(malformed, json.Unmarshal([]byte(value), &connection))
+		// Engines put these tags around the data of users.
+		if name := strings.TrimSuffix(strings.TrimPrefix(connection.User.Name, "<ud>"), "</ud>"); slices.Contains(c.Users, name) {
+			counts[name]++
+		}
+	})
+	return counts, cmp.Or(err, malformed)
+}
 
 // ReadCopies asks for all copies of the bucket, by vbucket. With Items, the engine also counts
 // documents and bytes, for which it opens every copy's file.

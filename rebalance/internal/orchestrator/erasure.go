@@ -85,6 +85,13 @@ func (e *erasure) begin(ctx context.Context, members []string) (serving []string
 		return nil, fmt.Errorf("nothing was deleted, because %s %w %q (%s). %s",
 			advice.And(missing), cluster.ErrMayBeServing, e.bucket, silent[missing[0]].Error(), advice.SilentServers(missing))
 	}
+	// The roles go first, because nothing would revoke them if the manager died after the next
+	// step.
+	if e.deletes {
+		if err := e.RevokeRoles(ctx, e.bucket); err != nil {
+			return nil, fmt.Errorf("nothing was deleted, because the users can't lose their roles for %q: %w", e.bucket, err)
+		}
+	}
 	return serving, e.Eraser.Begin(ctx, store.Erasure{
 		Bucket: e.bucket, UUID: e.doc.UUID, Deleted: e.deletes, Config: nodes.EngineConfig(config), Nodes: members,
 		Branches: branches, Outside: lists.Exclude(members, inMap...), Exited: lists.Exclude(inMap, serving...),

@@ -61,6 +61,8 @@ type Parts struct {
 	Guard        *nodes.Guard
 	Leadership   *nodes.Leadership
 	NodeStatuses func() []cluster.NodeStatus
+	// RevokeRoles takes the roles for a bucket away from all users.
+	RevokeRoles func(ctx context.Context, bucket string) error
 
 	Events            *actors.Bus[cluster.Event]
 	ReplicationEvents *actors.Bus[dcp.Event]

@@ -6,6 +6,7 @@ import (
 	"cmp"
 	"crypto/rand"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"maps"
 	"regexp"
@@ -74,6 +75,9 @@ func (l List) merge(others List) (_ List, err error) {
 
 // Add returns the list with a user added.
 func (l List) Add(u cluster.NewUser) (List, error) {
+	if len(u.Roles) == 0 {
+		return nil, invalid("a user needs at least one role")
+	}
 	if err := cmp.Or(l.checkNew(u.Name), checkRoles(u.Roles), checkPassword(u.Password)); err != nil {
 		return nil, err
 	}
@@ -144,10 +148,25 @@ func (l List) remove(name string) (List, error) {
 	return next, nil
 }
 
+var errNoSuchRoles = errors.New("no role names the bucket")
+
+// withoutBucket returns the list without the roles that name a bucket. A user that is left without
+// roles keeps its password. It fails if nothing changes, so that a store without a list gets none.
+func (l List) withoutBucket(bucket string) (List, error) {
+	next, err := maps.Clone(l), errNoSuchRoles
+	for name, a := range l {
+		kept := slices.DeleteFunc(slices.Clone(a.Roles), func(role cluster.Role) bool { _, its := split(role); return its == bucket })
+		if len(kept) < len(a.Roles) {
+			next[name], err = account{kept, a.Hashes}, nil
+		}
+	}
+	return next, err
+}
+
 func (l List) public() []cluster.User {
 	all := []cluster.User{}
 	for _, name := range slices.Sorted(maps.Keys(l)) {
-		all = append(all, cluster.User{Name: name, Roles: slices.Clone(l[name].Roles), Rotating: l[name].Hashes.count() > 1})
+		all = append(all, cluster.User{Name: name, Roles: append([]cluster.Role{}, l[name].Roles...), Rotating: l[name].Hashes.count() > 1})
 	}
 	return all
 }

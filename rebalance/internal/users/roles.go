@@ -21,13 +21,15 @@ const (
 // grant lists privileges, by the names that engines use.
 type grant struct{ node, bucket []string }
 
-// roles maps each role to its privileges. The roles match those of Couchbase's own manager.
+// roles maps each role to its privileges. The roles match those of Couchbase's own manager,
+// except that data_dcp_reader may read statistics. A backup needs them to tell whether an increment
+// would miss deletions.
 var roles = map[string]grant{
 	"data_reader": {bucket: []string{"Read", "RangeScan", "SystemCollectionLookup"}},
 	"data_writer": {bucket: []string{"Insert", "Upsert", "Delete"}},
 	"data_dcp_reader": {
 		node:   []string{"IdleConnection"},
-		bucket: []string{"Read", "DcpStream", "DcpProducer", "SystemXattrRead", "SystemCollectionLookup"},
+		bucket: []string{"Read", "DcpStream", "DcpProducer", "SystemXattrRead", "SystemCollectionLookup", "SimpleStats"},
 	},
 	"bucket_full_access": {node: []string{"IdleConnection"}, bucket: []string{
 		"Read", "RangeScan", "SystemCollectionLookup", "Insert", "Upsert", "Delete", "DcpStream", "DcpProducer", "DcpConsumer",
@@ -60,9 +62,6 @@ func split(role cluster.Role) (name, bucket string) {
 }
 
 func checkRoles(given []cluster.Role) error {
-	if len(given) == 0 {
-		return invalid("a user needs at least one role")
-	}
 	for _, role := range Canonical(given) {
 		name, bucket := split(role)
 		if _, known := roles[name]; !known || bucket == "" {

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"maps"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -15,6 +16,7 @@ import (
 	"github.com/shearpin/shearpin/actors"
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
+	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 	"github.com/shearpin/shearpin/rebalance/internal/health"
 	"github.com/shearpin/shearpin/rebalance/internal/mirror"
@@ -30,7 +32,10 @@ const Name = mirror.UsersKey
 // Service delivers nothing. Otherwise a manager that starts with an empty store would wipe the
 // users that the engines already have. Its methods may be called from any goroutine.
 type Service struct {
-	Stored  *catalog.Cached[List]
+	Stored *catalog.Cached[List]
+	// Removed has the names of the users that were removed last.
+	Removed *catalog.Cached[[]string]
+	Send    enginecmd.Send
 	Members *catalog.Members
 	Agents  *remote.Agents
 	Health  *health.Monitor
@@ -42,6 +47,8 @@ type Service struct {
 	Delivered func()
 	Log       *slog.Logger
 
+	// naming keeps a name from being removed between [Service.checkUnused] and its new use.
+	naming  sync.RWMutex
 	editing sync.Mutex
 	latest  atomic.Pointer[wire.Users]
 
@@ -67,7 +74,7 @@ type delivery struct {
 func (s *Service) Load(ctx context.Context) error {
 	s.editing.Lock()
 	defer s.editing.Unlock()
-	if err := s.Stored.Load(ctx); err != nil || s.Stored.Last() == nil {
+	if err := errors.Join(s.Removed.Load(ctx), s.Stored.Load(ctx)); err != nil || s.Stored.Last() == nil {
 		return err
 	}
 	if err := s.publish(s.list()); err != nil {
@@ -104,10 +111,7 @@ func (s *Service) publish(l List) (err error) {
 
 // Add implements Cluster.AddUser.
 func (s *Service) Add(ctx context.Context, u cluster.NewUser) error {
-	if err := s.checkNew(u.Name); err != nil {
-		return err
-	}
-	return s.change(ctx, func(l List) (List, error) { return l.Add(u) })
+	return s.addNames(ctx, []string{u.Name}, func(l List) (List, error) { return l.Add(u) })
 }
 
 // Restore implements Cluster.RestoreUsers.
@@ -119,12 +123,22 @@ func (s *Service) Restore(ctx context.Context, saved cluster.SavedUsers) error {
 	if len(accounts) == 0 {
 		return nil
 	}
-	for name := range accounts {
+	return s.addNames(ctx, slices.Sorted(maps.Keys(accounts)), func(l List) (List, error) { return l.merge(accounts) })
+}
+
+// addNames is [Service.change] for an edit that may create users with the given names.
+func (s *Service) addNames(ctx context.Context, names []string, edit func(List) (List, error)) error {
+	for _, name := range names {
 		if err := s.checkNew(name); err != nil {
 			return err
 		}
 	}
-	return s.change(ctx, func(l List) (List, error) { return l.merge(accounts) })
+	s.naming.RLock()
+	defer s.naming.RUnlock()
+	if err := s.checkUnused(ctx, names); err != nil {
+		return err
+	}
+	return s.change(ctx, edit)
 }
 
 // checkNew returns an error if a user with this name can't be added, for one of two reasons:
@@ -152,7 +166,34 @@ func (s *Service) Edit(ctx context.Context, name string, e cluster.UserEdit) err
 
 // Remove implements Cluster.RemoveUser.
 func (s *Service) Remove(ctx context.Context, name string) error {
-	return s.change(ctx, func(l List) (List, error) { return l.remove(name) })
+	s.naming.Lock()
+	defer s.naming.Unlock()
+	return s.change(ctx, func(l List) (List, error) {
+		next, err := l.remove(name)
+		if err != nil {
+			return nil, err
+		}
+		ctx, cancel := context.WithTimeout(ctx, catalog.RecordLimit)
+		defer cancel()
+		return next, s.noteRemoval(ctx, name)
+	})
+}
+
+// RevokeBucket takes away all roles that name a bucket, so that they don't apply to the next bucket
+// of that name. It fails while an agent disputes the list, because only an operator may decide
+// which list is right.
+func (s *Service) RevokeBucket(ctx context.Context, bucket string) error {
+	err := s.Mirror.RecallAll(ctx)
+	for _, node := range s.Members.All() {
+		err = cmp.Or(err, s.Mirror.UsersDispute(node.Name))
+	}
+	if err != nil {
+		return err
+	}
+	if err := s.change(ctx, func(l List) (List, error) { return l.withoutBucket(bucket) }); !errors.Is(err, errNoSuchRoles) {
+		return err
+	}
+	return nil
 }
 
 // change applies an edit to the stored list of users, and tries once to deliver the list to the

@@ -137,6 +137,7 @@ func TestEnginesAnswerTheSameThroughTheirAgents(t *testing.T) {
 		ask(enginecmd.ReadStats{Group: "vbucket"}), ask(enginecmd.ReadStats{Group: "no such group"}),
 		ask(enginecmd.ReadCopies{}), ask(enginecmd.ReadCopies{Items: true}), ask(enginecmd.ReadCopy{VB: 1}), ask(enginecmd.ReadCopy{VB: 2}),
 		ask(enginecmd.ReadPosition{VB: 1}), ask(enginecmd.ReadPosition{VB: 2}), ask(enginecmd.ReadFiles{}),
+		ask(enginecmd.CountLogins{Users: []string{"shop"}}),
 		ask(enginecmd.ReadFeatures{Want: []mcbp.Feature{mcbp.FeatureCollections, 0x7fff}}),
 		ask(enginecmd.Publish{Bucket: "orders", Epoch: 1, Revision: 7, Config: []byte(`{"rev":7,"revEpoch":1}`)}), ask(enginecmd.ReadMap{}),
 		ask(enginecmd.ReadGuest{Bucket: "orders"}), ask(enginecmd.ReadGuest{Bucket: "none"}),
