@@ -268,8 +268,8 @@ func (p *clientPort) Manifest(ctx context.Context, bucket string) (collections.M
 }
 
 // Change implements [mgmt.Collections].
-func (p *clientPort) Change(ctx context.Context, bucket string, by mgmt.Author, edit collections.Edit) (uid uint64, err error) {
-	return p.control.ChangeCollections(ctx, bucket, by == mgmt.Application, edit)
+func (p *clientPort) Change(ctx context.Context, bucket string, edit collections.Edit) (uid uint64, err error) {
+	return p.control.ChangeCollections(ctx, bucket, edit)
 }
 
 // MayChange implements [mgmt.Collections]. It returns nil if the user may change the bucket's

@@ -112,8 +112,12 @@ func TestBackupsShowInTheStatusAndTheMetrics(t *testing.T) {
 	require.NoError(t, c.RecordBackup(ctx, "orders", cluster.BackupAttempt{Complete: orders().UUID}))
 	requireMetrics(orders().Backup.Completed, 0)
 
+	require.NoError(t, c.CreateBucket(ctx, rebalance.BucketConfig{Name: "stock", VBuckets: 1}))
+	assert.Subset(t, inspecttest.MetricValues(t, registry), map[string]float64{"backup_missing orders": 0, "backup_missing stock": 1})
+
 	_, err := c.DeleteBucket(ctx, "orders", rebalance.DiscardDocuments())
 	require.NoError(t, err)
 	require.NoError(t, c.CreateBucket(ctx, rebalance.BucketConfig{Name: "orders", VBuckets: 1}))
 	assert.Zero(t, orders().Backup, "the new bucket has no backup")
+	assert.Subset(t, inspecttest.MetricValues(t, registry), map[string]float64{"backup_missing orders": 0, "backup_missing stock": 0})
 }

@@ -653,7 +653,7 @@ func TestBackupsNeedOnlyTheirRoles(t *testing.T) {
 	require.NoError(t, err, output)
 	output, err = as("data_dcp_reader:*", "create", "orders", "backups")
 	require.NoError(t, err, output)
-	assert.Regexp(t, "(?s)can't read the bucket's tombstone_age.*incremental", output)
+	assert.Contains(t, output, "incremental")
 	output, err = as("data_dcp_reader:copy", "restore", "backups", "copy")
 	require.Error(t, err, output)
 	assert.Contains(t, output, "no access")

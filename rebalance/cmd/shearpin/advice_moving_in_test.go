@@ -44,12 +44,12 @@ func TestTheAdviceToStartAMoveOverWorks(t *testing.T) {
 func TestTheAdviceAboutShortenedExpiriesWorks(t *testing.T) {
 	rc, want := withOlderDocuments(t)
 	rc.run("collections create new _default.carts --max-ttl 7200")
-	warning := rc.run("backup restore %s new", rc.path("move"))
-	require.Contains(t, warning, advice.Shortened(7200))
-	require.Regexp(t, `(?s)remove that limit.*--overwrite.*7201.*only safe before clients`, warning)
+	advised := rc.fails("backup restore %s new", rc.path("move"))
+	require.Contains(t, advised, advice.Shortened(7200))
+	require.Regexp(t, `(?s)no documents were restored.*remove that limit.*7201.*--shorten-expiry`, advised)
 
 	rc.run("collections edit new _default.carts --max-ttl bucket")
-	rc.run("backup restore %s new --overwrite", rc.path("move"))
+	rc.run("backup restore %s new", rc.path("move"))
 	rc.run("collections edit new _default.carts --max-ttl 7201")
 	rc.requireDocuments("new", want)
 	rc.addNode()

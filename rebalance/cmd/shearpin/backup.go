@@ -62,11 +62,22 @@ type (
 		VBuckets   *string `name:"vbuckets" placeholder:"RANGES" help:"Only documents that belong to these vbuckets of the bucket, such as 0-99,512."`
 		BeforeLoss bool    `help:"Take each of the --vbuckets from the last backup before that vbucket lost all documents and was recreated empty."`
 		Into       *string `placeholder:"SCOPE.COLLECTION" help:"Write the one selected collection into this collection, and create it if necessary."`
+		restoreFlags
 		transferFlags
 
 		policy backup.Policy
 	}
 )
+
+// restoreFlags allow what a restore otherwise refuses.
+type restoreFlags struct {
+	ShortenExpiry bool `help:"Restore documents even if a maximum TTL makes them expire earlier than in the backup."`
+	BypassManager bool `help:"Change collections on the engines if no manager does it. They conflict if somebody else changes them meanwhile."`
+}
+
+func (f *restoreFlags) newPolicy(dryRun bool) backup.Policy {
+	return backup.Policy{ShortenExpiry: f.ShortenExpiry, BypassManager: f.BypassManager, DryRun: dryRun}
+}
 
 type scheduleFlags struct {
 	Full      bool          `help:"Make a full backup."`
@@ -322,7 +333,8 @@ func (c *backupShowCommand) run(s streams) int {
 }
 
 func (c *backupRestoreCommand) validate() (err error) {
-	c.policy = backup.Policy{Overwrite: c.Overwrite, Delete: c.Delete, CatchUp: c.CatchUp, DryRun: c.DryRun, BeforeLoss: c.BeforeLoss}
+	c.policy = c.newPolicy(c.DryRun)
+	c.policy.Overwrite, c.policy.Delete, c.policy.CatchUp, c.policy.BeforeLoss = c.Overwrite, c.Delete, c.CatchUp, c.BeforeLoss
 	if c.BeforeLoss && (c.VBuckets == nil || c.Backup != nil) {
 		return errors.New("--before-loss needs --vbuckets, and can't be combined with --backup")
 	}

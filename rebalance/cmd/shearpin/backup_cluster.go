@@ -20,6 +20,7 @@ type (
 
 		Cluster string `placeholder:"UUID" help:"The cluster to restore, if the folder has backups of several."`
 		DryRun  bool   `help:"Check the backups and the quotas, count what would be restored, and change nothing."`
+		restoreFlags
 	}
 )
 
@@ -63,6 +64,6 @@ func (c *backupCreateClusterCommand) run(s streams) int {
 func (c *backupRestoreClusterCommand) run(s streams) int {
 	return runJob(&c.clusterFlags, s, (*console.Console).ClusterRestored,
 		func(ctx context.Context, job *clusterbackup.Job) (clusterbackup.Result[backup.Restored], error) {
-			return job.Restore(ctx, c.Cluster, c.DryRun)
+			return job.Restore(ctx, c.Cluster, c.newPolicy(c.DryRun))
 		})
 }

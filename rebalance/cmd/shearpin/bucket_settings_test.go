@@ -176,7 +176,9 @@ func TestSettingAMaxTTLNeedsConsentBecauseMovesApplyIt(t *testing.T) {
 	rc = rc.successor(1)
 	const warning = "40 documents expire earlier than in the backup, because the bucket has a max_ttl of 7200 seconds"
 	assert.Contains(t, rc.run("backup restore-cluster %s --dry-run", rc.backups), warning)
-	assert.Contains(t, rc.run("backup restore-cluster %s", rc.backups), warning)
+	assert.Contains(t, rc.fails("backup restore-cluster %s", rc.backups), warning)
+	assert.Empty(t, rc.buckets())
+	assert.Contains(t, rc.run("backup restore-cluster %s --shorten-expiry", rc.backups), warning)
 	assert.Equal(t, 40, expiring())
 	rc.run("buckets edit orders --max-ttl none")
 	assert.NotContains(t, rc.run("backup restore %s orders --overwrite", rc.folder("orders")), "warning")

@@ -225,10 +225,12 @@ func TestRecoveryKeepsExpiriesThatAreOlderThanTheMaxTTL(t *testing.T) {
 	rc.requireDocuments("orders", want)
 	assert.Equal(t, limits, rc.collections("orders"))
 
-	// Now the collections exist, and have their limits.
+	// Now the collections exist, and were flushed with their limits. New copies would apply that one.
 	rc.run("buckets flush orders --yes")
-	rc.run("backup restore-cluster %s", rc.backups)
+	assert.Contains(t, rc.run("backup restore-cluster %s", rc.backups), "carts gets a maxTTL of 3601 seconds instead of 3600")
+	rc.addNode()
 	rc.requireDocuments("orders", want)
+	limits["carts"]++
 	assert.Equal(t, limits, rc.collections("orders"))
 
 	rc.run("buckets flush orders --yes")
@@ -236,7 +238,8 @@ func TestRecoveryKeepsExpiriesThatAreOlderThanTheMaxTTL(t *testing.T) {
 	const warning = "21 documents in _default.carts expire earlier than in the backup"
 	assert.Contains(t, rc.run("backup restore-cluster %s --dry-run", rc.backups), warning)
 	assert.Contains(t, rc.run("backup restore %s orders --dry-run", rc.folder("orders")), warning)
-	assert.Contains(t, rc.run("backup restore %s orders", rc.folder("orders")), warning)
+	assert.Contains(t, rc.fails("backup restore %s orders", rc.folder("orders")), warning)
+	assert.Contains(t, rc.run("backup restore %s orders --shorten-expiry", rc.folder("orders")), warning)
 
 	rc.run("backup restore %s orders --collection _default.carts --into _default.review", rc.folder("orders"))
 	rc.requireDocuments("orders", map[place]version{{"review", "k0"}: want[place{"carts", "k0"}]})

@@ -25,14 +25,23 @@ func OtherLimit(seconds int64) string {
 	return fmt.Sprintf("set its maxTTL to %d (shearpin collections edit), and repeat. If that value is refused: %s", seconds, StartOver)
 }
 
-// Shortened is the advice for restored documents whose expiry was shortened by their collection's
-// maximum TTL, which is the argument. It says to remove the maximum TTL, restore again, and then
-// set a new one. It suggests one second more than before, because going back to the same value may
-// be refused.
+// Shortened is the advice for documents whose expiry a restore shortens because of their
+// collection's maximum TTL, which is the argument. It suggests one second more than before, because
+// going back to the same value may be refused.
 func Shortened(seconds int64) string {
-	return fmt.Sprintf("to keep their expiry, remove that limit (shearpin collections edit), restore the bucket's folder with "+
-		"--overwrite, and then set a different limit, such as %d; %s", seconds+1, OnlyBeforeClients)
+	return fmt.Sprintf("to keep their expiry, remove that limit (shearpin collections edit) before you restore them, "+
+		"and afterwards set a different limit, such as %d", seconds+1)
 }
+
+const (
+	// ShortenedByBucket is like [Shortened], for the bucket's maximum TTL. Setting that limit again
+	// would shorten the expiries after all, at the next move.
+	ShortenedByBucket = "to keep their expiry, restore them into a bucket without that limit"
+	// ShortenExpiry names the flag that accepts earlier expiries.
+	ShortenExpiry = "to accept the earlier expiry, pass --shorten-expiry"
+	// BypassManager names the flag with which a restore needs no manager.
+	BypassManager = "--bypass-manager changes the collections on the engines instead, which is only safe while nobody else changes them"
+)
 
 // alternatives maps ns_server's routes to the commands of ours that replace them. The first match
 // wins.

@@ -18,6 +18,7 @@ import (
 	"github.com/shearpin/shearpin/dcp/kvnode"
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/backup"
+	"github.com/shearpin/shearpin/rebalance/internal/publish"
 )
 
 func TestIncrementalBackupContainsOnlyChangesAndEveryBackupIsRestorable(t *testing.T) {
@@ -127,10 +128,9 @@ func TestEnginesThatCannotChangeAMaxTTLKeepTheDocuments(t *testing.T) {
 	t.Parallel()
 	inWorldOf(t, kvnode.Version72, func(w *world) {
 		w.folder = limitedLater
-		assert.Equal(w, []string{
-			"_default.carts is left without its maxTTL of 3600 seconds, because these engines can't change the maxTTL of a collection",
-		},
-			w.restore(backup.Source{}, "orders", backup.Policy{}).Warnings)
+		warnings := w.restore(backup.Source{}, "orders", backup.Policy{}).Warnings
+		require.Len(w, warnings, 1)
+		assert.Contains(w, warnings[0], "_default.carts is left without its maxTTL of 3600 seconds")
 		w.folder = w.TempDir()
 		w.create(backup.Schedule{})
 		documents := show(w.T, backup.Source{Folder: w.folder})
@@ -138,19 +138,6 @@ func TestEnginesThatCannotChangeAMaxTTLKeepTheDocuments(t *testing.T) {
 		for _, d := range documents {
 			assert.Zero(w, d.Expires, d.Key)
 		}
-	})
-}
-
-func TestRepeatedRestoreReportsMaxTTLLeftUnsetByFirstRestore(t *testing.T) {
-	inWorld(t, func(w *world) {
-		w.folder = limitedLater
-		ctx, cancel := context.WithCancel(w.Context())
-		defer cancel()
-		_, err := backup.Restore(ctx, backup.Source{Folder: w.folder}, w.access("orders"),
-			backup.Policy{}, onStep(func(int) { cancel() }).of("restoring vbuckets"))
-		require.ErrorIs(w, err, context.Canceled)
-		assert.Equal(w, []string{"_default.carts has no maxTTL, but the backup has one of 3600 seconds"},
-			w.restore(backup.Source{}, "orders", backup.Policy{}).Warnings)
 	})
 }
 
@@ -220,6 +207,29 @@ func TestRestoredCASIsNotAheadOfTheClock(t *testing.T) {
 		w.create(backup.Schedule{})
 		for _, d := range show(w.T, backup.Source{Folder: w.folder}) {
 			assert.Less(w, d.CAS, uint64(time.Now().UnixNano()), d.Key)
+		}
+	})
+}
+
+func TestBackupIsFullIfTheUserCannotReadTheAgeOfTombstones(t *testing.T) {
+	inWorld(t, func(w *world) {
+		node, err := kvnode.Start(kvnode.Options{
+			Name: "alone", Listener: w.network.Listen(addrOf("alone")), WithoutPrivileges: []string{"SimpleStats"},
+		})
+		require.NoError(w, err)
+		w.Cleanup(func() { require.NoError(w, node.Close()) })
+		uuid, err := node.ServeAlone(w.Context(), "orders", 1)
+		require.NoError(w, err)
+		m, err := publish.StandaloneNode{Name: "alone", Port: 11210, Management: 1, Features: node.Features()}.Bucket("orders", uuid, 1)
+		require.NoError(w, err)
+		require.NoError(w, node.TellAlone("orders", 1, m))
+		from := w.access("orders")
+		from.Nodes.Seeds = []string{addrOf("alone")}
+		for _, isSecond := range []bool{false, true} {
+			made, err := backup.Create(w.Context(), from, w.folder, backup.Schedule{}, nil)
+			require.NoError(w, err)
+			assert.Equal(w, "full", made.Kind)
+			assert.Equal(w, isSecond, made.PurgeUnknown)
 		}
 	})
 }

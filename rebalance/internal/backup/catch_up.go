@@ -64,8 +64,9 @@ func (t reading) hasRolledBack() bool {
 // CheckCatchUp refuses options that contradict [Policy].CatchUp.
 func CheckCatchUp(from Source, policy Policy) error {
 	isPartial := from.SkipDamaged || len(from.Collections)+len(from.Keys)+len(from.Prefixes) > 0
-	if policy.CatchUp && (isPartial || !reflect.DeepEqual(policy, Policy{CatchUp: true})) {
-		return errors.New("--catch-up can't be combined with --overwrite, --delete, --dry-run, or flags that select documents")
+	if policy.CatchUp && (isPartial || !reflect.DeepEqual(policy, Policy{CatchUp: true, BypassManager: policy.BypassManager})) {
+		return errors.New("--catch-up can't be combined with --overwrite, --delete, --dry-run, --shorten-expiry, " +
+			"or flags that select documents")
 	}
 	return nil
 }
@@ -74,7 +75,7 @@ func (r *restoration) catchUp(ctx context.Context, from Source, progress Progres
 	if err := CheckCatchUp(from, r.policy); err != nil {
 		return done, err
 	}
-	r.policy = Policy{CatchUp: true, Overwrite: true, Delete: true}
+	r.policy.Overwrite, r.policy.Delete = true, true
 	c := &catchUp{restoration: r, progress: progress}
 	if err := c.choose(from); err != nil {
 		return done, err
@@ -246,7 +247,7 @@ func (c *catchUp) begin(ctx context.Context, drops []string) error {
 				strings.Join(drops, ", "), c.bucket.name, cmp.Or(refusalIn(err), err))
 		}
 	}
-	if err := c.prepare(ctx); err != nil {
+	if err := c.prepare(ctx, c.progress); err != nil {
 		return err
 	}
 	c.Collections = map[uint32]uint32{}

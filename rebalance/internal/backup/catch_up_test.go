@@ -158,7 +158,7 @@ func TestCatchUpFailsUntilALimitNoLongerShortensDocuments(t *testing.T) {
 		w.catchUp()
 		w.put(0, 5, 16)
 		w.create(backup.Schedule{})
-		require.ErrorContains(w, w.tryCatchUp(w.Context(), nil), "maximum TTL")
+		require.ErrorContains(w, w.tryCatchUp(w.Context(), nil), "the bucket has a max_ttl of 3600 seconds")
 		limit(cluster.BucketSettings{MaxTTL: "none"})
 		w.catchUp()
 		assert.Equal(w, w.snapshot("orders"), w.snapshot("copy"))

@@ -26,12 +26,14 @@ type destination struct {
 	refused error
 	leftOut atomic.Int64
 	// limit is the collection's current maxTTL, and shortened counts the restored documents whose
-	// expiry it has cut short. If postponed isn't 0, the collection gets that maxTTL once the
-	// documents have been written.
+	// expiry it or the bucket's cuts short. If postponed isn't 0, the collection gets that maxTTL
+	// once the documents have been written.
 	limit, postponed int64
 	shortened        atomic.Int64
 	// hasOwnLimit means that the bucket's maximum TTL doesn't apply, even if limit is 0.
 	hasOwnLimit bool
+	// hasReminder means that the bucket has the scope that [reminderOf] names.
+	hasReminder bool
 }
 
 // prepareCollections prepares the bucket's collections to receive the documents.
@@ -85,6 +87,9 @@ func (r *restoration) mapCollections(ctx context.Context, saved collections.Mani
 			add.MaxTTL, add.IsOriginal = saved.Entries[k].MaxTTL, k.Name == add.Name
 		}
 		change.Add = append(change.Add, add)
+		if add.MaxTTL == 0 && r.source.limits[old] != 0 && r.needsReminders() {
+			change.Add = append(change.Add, collections.Addition{Name: reminderOf(add.Name)})
+		}
 	}
 	emptyScopes := r.missingEmptyScopes(has)
 	for _, scope := range emptyScopes {
@@ -168,7 +173,8 @@ func (r *restoration) match(manifest collections.Manifest) (missing []uint32) {
 			to.name = cmp.Or(names[old], to.name)
 		}
 		id, found := ids[to.name]
-		to.id = id
+		_, noReminder := manifest.Find(reminderOf(to.name))
+		to.id, to.hasReminder = id, noReminder == nil
 		if found {
 			to.limit, to.hasOwnLimit = limits[id]
 		} else if to.planned && r.maxTTL != 0 {

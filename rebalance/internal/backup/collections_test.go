@@ -163,6 +163,7 @@ func withAndWithoutManager(t *testing.T, test func(w *world, hasManager bool)) {
 		t.Run(fmt.Sprint("manager=", hasManager), func(t *testing.T) {
 			inWorld(t, func(w *world) {
 				w.network.Forbid("backup", managerAddr, !hasManager)
+				w.bypasses = !hasManager
 				test(w, hasManager)
 			})
 		})
@@ -216,6 +217,29 @@ func TestRestoresAndAnApplicationKeepEachOthersCollections(t *testing.T) {
 	})
 }
 
+func TestARestoreChangesNothingWhileTheManagerIsSilent(t *testing.T) {
+	inWorld(t, func(w *world) {
+		w.setLayout("orders", 1, layout{"shop": 8, "shop.a": 8})
+		w.set("orders", 8, "k", 0)
+		w.put(0, 5, 16)
+		w.create(backup.Schedule{})
+		before := w.snapshot("copy")
+		w.network.Forbid("backup", managerAddr, true)
+		_, err := backup.Restore(w.Context(), backup.Source{Folder: w.folder}, w.access("copy"), backup.Policy{}, nil)
+		require.ErrorContains(w, err, "--bypass-manager")
+		assert.Equal(w, before, w.snapshot("copy"))
+
+		wait := background(func() error { // a standby takes over
+			actortest.Elapse(10 * time.Second)
+			w.network.Forbid("backup", managerAddr, false)
+			return nil
+		})
+		w.restore(backup.Source{}, "copy", backup.Policy{})
+		require.NoError(w, wait())
+		assert.Equal(w, w.snapshot("orders"), w.snapshot("copy"))
+	})
+}
+
 // Nobody mends the nodes' disagreement here, because the manager can't reach them.
 func TestADirectWriteFailsInsteadOfDroppingAnotherWritersCollection(t *testing.T) {
 	inWorld(t, func(w *world) {
@@ -227,7 +251,7 @@ func TestADirectWriteFailsInsteadOfDroppingAnotherWritersCollection(t *testing.T
 			require.NoError(w, w.nodes[node].SetManifest("copy", fmt.Appendf(nil,
 				`{"uid":"1","scopes":[{"name":"_default","uid":"0","collections":[{"name":%q,"uid":%q}]}]}`, name, id)))
 		}
-		_, err := backup.Restore(w.Context(), backup.Source{Folder: w.folder}, w.access("copy"), backup.Policy{}, nil)
+		_, err := backup.Restore(w.Context(), backup.Source{Folder: w.folder}, w.access("copy"), backup.Policy{BypassManager: true}, nil)
 		require.ErrorContains(w, err, "the nodes disagree on whether")
 		for node, name := range map[string]string{"n0": "theirs", "n1": "others"} {
 			text, _ := w.nodes[node].Manifest("copy")
@@ -280,11 +304,12 @@ func TestABackupInAConflictHasCollectionsThatOnlyCopiesKnow(t *testing.T) {
 	})
 }
 
-func TestAnOrdinaryBackupWarnsOfACollectionThatOnlySomeNodesHave(t *testing.T) {
+func TestABackupThatWouldOmitACollectionFails(t *testing.T) {
 	inWorld(t, func(w *world) {
-		written := w.setVersions("a:9", "a:a", "a:a")
-		assert.Contains(w, fmt.Sprint(w.create(backup.Schedule{}).Warnings), "only some nodes have _default.a@9")
-		assert.Len(w, show(w.T, backup.Source{Folder: w.folder}), written[10])
+		w.setVersions("a:9", "a:a", "a:a")
+		_, err := backup.Create(w.Context(), w.access("orders"), w.folder, backup.Schedule{}, nil)
+		require.ErrorContains(w, err, "would leave out _default.a@9, which only some nodes have")
+		assert.Equal(w, []string{"1 " + backup.Unfinished}, w.states())
 	})
 }
 
@@ -309,7 +334,6 @@ func TestCollectionsAreRestoredToANodeThatTheManagerCannotReach(t *testing.T) {
 		w.set("orders", 8, "k", 0)
 		w.create(backup.Schedule{})
 		require.NoError(w, w.cluster.CreateBucket(w.Context(), rebalance.BucketConfig{Name: "single", VBuckets: 4}))
-		w.network.Forbid("backup", managerAddr, false)
 		w.network.Forbid("manager", addrOf("n1"), true)
 		w.network.Lose("manager", addrOf("n1"))
 		w.restore(backup.Source{}, "single", backup.Policy{})
@@ -330,7 +354,7 @@ func TestACatchUpDropsCollections(t *testing.T) {
 	})
 }
 
-// The second restore takes the limit away and gives it back, which an application may not do.
+// The second restore takes the limit away and gives it back.
 func TestARestorePostponesMaximumTTLs(t *testing.T) {
 	withAndWithoutManager(t, func(w *world, _ bool) {
 		w.folder = limitedLater

@@ -58,8 +58,8 @@ type Created struct {
 	Resumed bool `json:"resumed"`
 	// Damage describes the damage to earlier backups that forced this one to be full, if any.
 	Damage string `json:"damage,omitempty"`
-	// PurgeUnknown means that the user isn't allowed to read how long the bucket keeps tombstones.
-	// The backup is incremental anyway, so it may lack deletions whose tombstones have been purged.
+	// PurgeUnknown means that the backup is full, because the user isn't allowed to read how long
+	// the bucket keeps tombstones.
 	PurgeUnknown bool `json:"purge_unknown,omitempty"`
 	// Deleted has the numbers of the old backups that were deleted.
 	Deleted []int `json:"deleted,omitempty"`
@@ -227,8 +227,10 @@ func (c *creation) begin(ctx context.Context, folder string, when Schedule, now 
 	}
 	if pi.base != nil || pi.unfinished != nil {
 		config, err := c.bucket.readConfig(ctx)
-		made.PurgeUnknown = isForbidden(err) // the role data_dcp_reader can't read statistics
-		if err != nil && !made.PurgeUnknown {
+		if isForbidden(err) {
+			made.PurgeUnknown = pi.plan().Parent != ""
+			pi.base, pi.unfinished = nil, nil
+		} else if err != nil {
 			return err
 		}
 		// Make a full backup if tombstones may have been purged since the previous one, because an
@@ -250,7 +252,6 @@ func (c *creation) begin(ctx context.Context, folder string, when Schedule, now 
 		}
 	}
 	x := pi.plan()
-	made.PurgeUnknown = made.PurgeUnknown && x.Parent != ""
 	c.dir = dirOf(folder, c.number)
 	c.index = &x
 	made.Resumed = x.ID != ""
@@ -389,12 +390,12 @@ func (c *creation) finish(ctx context.Context) error {
 	if c.inConflict {
 		choose = c.manifestOfCopies
 	}
-	manifest, warnings, err := choose(ctx)
+	manifest, err := choose(ctx)
 	if err != nil {
 		return fmt.Errorf("the collections manifest: %w", err)
 	}
 	x := *c.index
-	x.Manifest, c.warnings = manifest.Text(), warnings
+	x.Manifest = manifest.Text()
 	m, err := c.bucket.routes.Newest(ctx)
 	if err != nil {
 		return err

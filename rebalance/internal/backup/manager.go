@@ -21,23 +21,30 @@ import (
 // This file sends a restore's changes of collections to the bucket's manager, which has a queue
 // for them.
 
-// errNoManager means that the restore can't ask a manager to change the bucket's collections. For
-// example, the manager is down, is older than 1.2 or refuses our login, or the cluster isn't
-// managed by Shearpin.
-var errNoManager = errors.New("no manager takes the change")
+var (
+	// errNoManager means that the restore has no manager to ask. For example, the cluster isn't
+	// managed by Shearpin, or the manager refuses our login.
+	errNoManager = errors.New("no manager takes the change")
+	// errManagerSilent means that the manager doesn't answer at the moment.
+	errManagerSilent = errors.New("the manager doesn't answer")
+)
 
 const (
-	// managerConnectTimeout is short, because a restore can do without the manager.
 	managerConnectTimeout = 3 * time.Second
-	maxManagerAnswer      = 64 << 10
+	// untilManager is how long a restore waits for a silent manager. That is enough for a standby
+	// to take over.
+	untilManager     = 20 * time.Second
+	maxManagerAnswer = 64 << 10
 )
 
 // askManager sends a change to the management port that the map names.
 func (b *bucket) askManager(ctx context.Context, m *route.Map, change collections.Restore) error {
 	o := b.options
-	exposesPassword := o.TLS == nil && o.Credentials.Password != "" && !o.AllowPlainAuth && !loopback.Is(m.Manager)
-	if m.Manager == "" || exposesPassword {
-		return errNoManager
+	switch {
+	case m.Manager == "":
+		return fmt.Errorf("%w, because the nodes name no management port of Shearpin", errNoManager)
+	case o.TLS == nil && o.Credentials.Password != "" && !o.AllowPlainAuth && !loopback.Is(m.Manager):
+		return fmt.Errorf("%w, because the password would travel to %s unencrypted", errNoManager, m.Manager)
 	}
 	body, err := json.Marshal(change)
 	if err != nil {
@@ -49,7 +56,7 @@ func (b *bucket) askManager(ctx context.Context, m *route.Map, change collection
 	}
 	request, err := http.NewRequestWithContext(ctx, http.MethodPatch, to.String(), bytes.NewReader(body))
 	if err != nil {
-		return errNoManager
+		return fmt.Errorf("%w: %w", errNoManager, err)
 	}
 	request.SetBasicAuth(o.Credentials.User, o.Credentials.Password)
 	transport := &http.Transport{
@@ -60,7 +67,7 @@ func (b *bucket) askManager(ctx context.Context, m *route.Map, change collection
 	if ctx.Err() != nil && err != nil {
 		return fmt.Errorf("the manager at %s: %w", m.Manager, context.Cause(ctx))
 	} else if err != nil {
-		return errNoManager
+		return fmt.Errorf("%w at %s: %w", errManagerSilent, m.Manager, err)
 	}
 	defer func() { _ = answer.Body.Close() }()
 	var problem struct{ Errors map[string]string }
@@ -73,7 +80,7 @@ func (b *bucket) askManager(ctx context.Context, m *route.Map, change collection
 	case answer.StatusCode == http.StatusServiceUnavailable:
 		return fmt.Errorf("the manager at %s can't change the collections now: %s", m.Manager, cmp.Or(reason, "see its log"))
 	}
-	return errNoManager
+	return fmt.Errorf("%w: %s has answered with the status %d", errNoManager, m.Manager, answer.StatusCode)
 }
 
 func (b *bucket) dialManager(ctx context.Context, network, addr string) (net.Conn, error) {

@@ -6,9 +6,11 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"time"
 
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/dcp/mcbp"
+	"github.com/shearpin/shearpin/rebalance/internal/advice"
 	"github.com/shearpin/shearpin/rebalance/internal/collections"
 	"github.com/shearpin/shearpin/rebalance/internal/route"
 )
@@ -117,12 +119,13 @@ func changed(m collections.Manifest, change collections.Restore) (_ collections.
 var errNotTaken = errors.New("not all nodes have taken the change of the collections")
 
 // editManifest applies a change to the bucket's collections manifest, and waits until the nodes
-// have it. It asks the manager if it can, and otherwise writes to the nodes directly.
+// have it. It asks the manager, and only does without one under [Policy].BypassManager.
 //
 // It returns the scopes and collections that can't be added, each with the reason. A dry run
 // returns the same, but changes nothing.
 func (r *restoration) editManifest(ctx context.Context, change collections.Restore) (refused map[string]error, err error) {
 	direct := directWriter{bucket: r.bucket, change: change, refusedOver: map[string]uint64{}}
+	giveUpAt := time.Now().Add(untilManager)
 	err = r.bucket.retry(ctx, 1, func(ctx context.Context, m *route.Map) (int, error) {
 		for wasSent := false; ; wasSent = true {
 			all, silent := r.bucket.manifests(ctx, m)
@@ -151,10 +154,16 @@ func (r *restoration) editManifest(ctx context.Context, change collections.Resto
 				}
 				continue
 			}
-			if err = r.bucket.askManager(ctx, m, change); errors.Is(err, errNoManager) {
+			err = r.bucket.askManager(ctx, m, change)
+			switch isAbsent, isSilent := errors.Is(err, errNoManager), errors.Is(err, errManagerSilent); {
+			case (isAbsent || isSilent) && r.policy.BypassManager:
 				if err = silent; err == nil { // that node may have a newer manifest
 					err = direct.write(ctx, m, all, next)
 				}
+			case isAbsent:
+				err = permanentError{refusalError{fmt.Errorf("%w; %s", err, advice.BypassManager)}}
+			case isSilent && time.Now().After(giveUpAt):
+				err = permanentError{fmt.Errorf("%w. Start a manager, and repeat; %s", err, advice.BypassManager)}
 			}
 			if err != nil {
 				return 1, err
@@ -164,9 +173,8 @@ func (r *restoration) editManifest(ctx context.Context, change collections.Resto
 	return refused, err
 }
 
-// directWriter sends a new collections manifest straight to the engines, for cases in which no
-// manager can make the change. The documentation of package collections explains why this is safe
-// even if a manager is running.
+// directWriter sends a new collections manifest straight to the engines. The documentation of
+// package collections explains how a manager deals with that.
 type directWriter struct {
 	bucket     *bucket
 	change     collections.Restore

@@ -102,15 +102,18 @@ func Restore(ctx context.Context, from Source, to Access, policy Policy, progres
 	if (policy.Overwrite || policy.Delete) && s.index.Bucket != b.name {
 		s.warnf("the backup is of the bucket %q, but replaces or deletes documents in %q", s.index.Bucket, b.name)
 	}
-	if err := r.prepare(ctx); err != nil {
+	if err := r.prepare(ctx, progress); err != nil {
 		return Restored{Collections: r.created}, err
 	}
 	return r.writeAll(ctx, progress)
 }
 
 // prepare makes the bucket ready for the documents.
-func (r *restoration) prepare(ctx context.Context) error {
+func (r *restoration) prepare(ctx context.Context, progress Progress) error {
 	if err := r.readSettings(ctx); err != nil {
+		return err
+	}
+	if err := r.checkExpiries(ctx, progress); err != nil {
 		return err
 	}
 	return r.prepareCollections(ctx)
@@ -123,15 +126,7 @@ func (r *restoration) writeAll(ctx context.Context, progress Progress) (done Res
 	if err != nil {
 		return done, err
 	}
-	var all []writeConnections
-	err = inParallel(ctx, progress, "restoring vbuckets", s.vbuckets, func() func(context.Context, sourceVBucket) error {
-		reader, nodes := new(changeReader), writeConnections{}
-		all = append(all, nodes)
-		return func(ctx context.Context, v sourceVBucket) error { return r.restore(ctx, reader, nodes, v.files) }
-	})
-	for _, nodes := range all {
-		nodes.close()
-	}
+	err = r.writeDocuments(ctx, progress, "restoring vbuckets")
 	if err == nil {
 		err = r.confirm(ctx, progress)
 	}
@@ -144,7 +139,7 @@ func (r *restoration) writeAll(ctx context.Context, progress Progress) (done Res
 	if err == nil {
 		err = r.checkEvictions(ctx, cache)
 	}
-	r.reportShortened()
+	err = errors.Join(err, r.reportShortened())
 	if err == nil && !r.policy.CatchUp {
 		s.suggestEarlier(ctx, func(c change) bool { return r.wants(r.vbucketOf(c)) }, r.counts.foundAny())
 		err = errors.Join(s.missingKeys(), r.reportLeftOut())
@@ -156,6 +151,20 @@ func (r *restoration) writeAll(ctx context.Context, progress Progress) (done Res
 		err = fmt.Errorf("some documents, such as %q, are too big for the bucket", *key)
 	}
 	return done, errors.Join(err, s.skippedError())
+}
+
+// writeDocuments sends the documents to the actives, and shows its progress under the name task.
+func (r *restoration) writeDocuments(ctx context.Context, progress Progress, task string) error {
+	var all []writeConnections
+	err := inParallel(ctx, progress, task, r.source.vbuckets, func() func(context.Context, sourceVBucket) error {
+		reader, nodes := new(changeReader), writeConnections{}
+		all = append(all, nodes)
+		return func(ctx context.Context, v sourceVBucket) error { return r.restore(ctx, reader, nodes, v.files) }
+	})
+	for _, nodes := range all {
+		nodes.close()
+	}
+	return err
 }
 
 // tally counts keys by outcome.
@@ -195,11 +204,11 @@ type restoration struct {
 	counts      tally
 	tooBig      atomic.Pointer[[]byte]
 	// diskless, lww and maxTTL describe the target bucket: whether it has no disk, whether it
-	// resolves conflicts by last write wins, and its maximum TTL in seconds. shortened counts the
-	// restored documents whose expiry that maximum has cut short.
+	// resolves conflicts by last write wins, and its maximum TTL in seconds.
 	diskless, lww bool
 	maxTTL        int64
-	shortened     atomic.Int64
+	// onlyShortened skips the documents whose expiry no maximum TTL shortens.
+	onlyShortened bool
 	// created lists the collections that the restore has created. hasEvicted is set if the bucket
 	// is a cache, and has deleted documents to make room. Both are reported in [Restored].
 	created    []string
@@ -231,8 +240,11 @@ func (r *restoration) restore(ctx context.Context, reader *changeReader, nodes w
 		c = r.policy.adjust(c, now)
 		vb := r.vbucketOf(c)
 		step, result := r.firstStep(c, vb, now)
+		if result == undecided && r.onlyShortened && !r.isShortened(c, now) {
+			result = unselected
+		}
 		if result != undecided {
-			r.counts[result].Add(1)
+			r.count(c, result)
 			return context.Cause(ctx)
 		}
 		w := &write{change: c, step: step, vb: vb, lww: r.lww}
@@ -318,15 +330,17 @@ func (r *restoration) send(ctx context.Context, nodes writeConnections, open []*
 	})
 }
 
+func (r *restoration) count(c change, result outcome) {
+	r.counts[result].Add(1)
+	if result == restored && r.isShortened(c, time.Now()) {
+		r.collections[c.collection].shortened.Add(1)
+	}
+}
+
 // note adds the outcome of a write to the restore's counts. If the write had an error, note returns
 // it with the document's key added.
 func (r *restoration) note(w *write, result outcome, err error) error {
-	r.counts[result].Add(1)
-	if to := r.collections[w.collection]; result == restored && w.exceeds(to.limit, time.Now()) {
-		to.shortened.Add(1)
-	} else if result == restored && !to.hasOwnLimit && w.exceeds(r.maxTTL, time.Now()) {
-		r.shortened.Add(1)
-	}
+	r.count(w.change, result)
 	if err == nil && result != tooBig {
 		return nil
 	}

@@ -89,8 +89,8 @@ type Policy struct {
 	// also deletes the documents whose version in the backup has expired.
 	Delete bool
 	// CatchUp applies only the changes between an earlier backup and the chosen one. The bucket
-	// must equal that earlier backup, or it is refused. CatchUp can't be combined with any other
-	// option.
+	// must equal that earlier backup, or it is refused. The only other option that CatchUp allows
+	// is BypassManager.
 	CatchUp bool
 	// DryRun counts what a restore would do, and changes nothing.
 	DryRun bool
@@ -109,6 +109,11 @@ type Policy struct {
 	// original ids. That only works if the bucket has never had collections. WholeManifest also
 	// lets an existing collection that has no maxTTL get the one from the backup.
 	WholeManifest bool
+	// ShortenExpiry restores documents even if a maximum TTL makes them expire earlier than in the
+	// backup. Without it, such documents fail the restore before it writes anything.
+	ShortenExpiry bool
+	// BypassManager sends changes of collections straight to the engines if no manager takes them.
+	BypassManager bool
 }
 
 // adjust prepares a change from the backup for writing to the bucket.

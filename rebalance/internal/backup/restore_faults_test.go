@@ -160,12 +160,13 @@ func TestARestoreKeepsACollectionThatIsCreatedAtTheSameTime(t *testing.T) {
 				assert.NoError(w, node.SetManifest("orders", manifestWith(1, "theirs")))
 			}
 		})
+		w.network.Forbid("backup", managerAddr, true)
 		to := w.access("orders")
 		to.Nodes.Dial = func(ctx context.Context, network, addr string) (net.Conn, error) {
 			conn, err := w.network.Dialer("backup")(ctx, network, addr)
 			return beforeManifest{conn, create}, err
 		}
-		done, err := backup.Restore(w.Context(), backup.Source{Folder: "testdata/format1"}, to, backup.Policy{}, nil)
+		done, err := backup.Restore(w.Context(), backup.Source{Folder: "testdata/format1"}, to, backup.Policy{BypassManager: true}, nil)
 		require.NoError(w, err)
 		assert.Equal(w, []string{"shop.items"}, done.Collections)
 		w.create(backup.Schedule{})

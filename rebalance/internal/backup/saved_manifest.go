@@ -22,35 +22,36 @@ import (
 // dropped, and skips its documents.
 
 // untilDropped is how long a backup waits if only some nodes have a collection, in case the
-// collection is just being dropped. After that, the backup goes on with a warning.
+// collection is just being dropped. After that, the backup fails.
 const untilDropped = 5 * time.Second
 
 // manifestOfNodes returns the newest collections manifest that any node has. An engine that has
 // just restarted has an empty manifest, so the result could be outdated. It therefore retries until
 // the result is at least as new as every manifest that the backup's DCP streams have mentioned.
-func (c *creation) manifestOfNodes(ctx context.Context) (newest collections.Manifest, warnings []string, err error) {
+func (c *creation) manifestOfNodes(ctx context.Context) (newest collections.Manifest, err error) {
 	var needed uint64
 	for _, v := range c.index.VBuckets {
 		needed = max(needed, v.Manifest)
 	}
-	var omitted []string
-	warnAt := time.Now().Add(min(untilDropped, c.bucket.timeout/2))
+	failAt := time.Now().Add(min(untilDropped, c.bucket.timeout/2))
 	err = c.bucket.retry(ctx, 1, func(ctx context.Context, m *route.Map) (int, error) {
 		all, err := c.bucket.manifests(ctx, m)
 		if newest = newestOf(all); newest.Entries == nil || newest.UID < needed {
 			behind := fmt.Errorf("the nodes have manifest version %d, but the vbuckets have seen version %d", newest.UID, needed)
 			return 1, cmp.Or(err, behind)
 		}
-		if omitted = omittedBy(newest, all); len(omitted) > 0 && time.Now().Before(warnAt) {
-			return 1, errors.New("the nodes disagree")
+		omitted := omittedBy(newest, all)
+		if len(omitted) == 0 {
+			return 0, nil
 		}
-		return 0, nil
+		err = fmt.Errorf("the backup would leave out %s, which only some nodes have. %s",
+			advice.And(omitted), advice.OmittedCollection(c.bucket.name))
+		if time.Now().After(failAt) {
+			err = permanentError{err}
+		}
+		return 1, err
 	})
-	for _, name := range omitted {
-		warnings = append(warnings, fmt.Sprintf("only some nodes have %s, so the backup counts it as deleted. %s",
-			name, advice.OmittedCollection(c.bucket.name)))
-	}
-	return newest, warnings, err
+	return newest, err
 }
 
 // omittedBy returns the collections that appear in some node's manifest, but not in the newest one.
@@ -69,7 +70,7 @@ func omittedBy(newest collections.Manifest, all []nodeManifest) (omitted []strin
 // manifestOfCopies builds a manifest by asking every active vbucket which collections it has. This
 // is for a bucket whose nodes disagree about collections, where a vbucket may have collections that
 // no node's manifest lists.
-func (c *creation) manifestOfCopies(ctx context.Context) (collections.Manifest, []string, error) {
+func (c *creation) manifestOfCopies(ctx context.Context) (collections.Manifest, error) {
 	var mu sync.Mutex
 	all := collections.Manifest{Entries: map[collections.Key]collections.Settings{}}
 	add := func(ctx context.Context, vb uint16) error {
@@ -85,12 +86,11 @@ func (c *creation) manifestOfCopies(ctx context.Context) (collections.Manifest, 
 	}
 	err := inParallel(ctx, nil, "", c.bucket.vbuckets(), func() func(context.Context, uint16) error { return add })
 	all, renamed := all.Renamed()
-	var warnings []string
 	for _, name := range renamed {
-		warnings = append(warnings, fmt.Sprintf("a collection is in conflict, so the backup calls it %s. %s",
+		c.warnings = append(c.warnings, fmt.Sprintf("a collection is in conflict, so the backup calls it %s. %s",
 			name, advice.RestoreConflictingCollection(filepath.Dir(c.dir), c.bucket.name, c.number, name)))
 	}
-	return all, warnings, err
+	return all, err
 }
 
 func (b *bucket) manifestOfCopy(ctx context.Context, vb uint16) (its collections.Manifest, err error) {

@@ -93,6 +93,8 @@ type Contents struct {
 	Restored Restored
 	// KeyBytes and ValueBytes are the total size of the documents that would be restored.
 	KeyBytes, ValueBytes int64
+	// Shortened describes the documents that a maximum TTL would make expire earlier.
+	Shortened []string
 }
 
 // Measure reads a backup, and reports what restoring it into a new, empty bucket with the given
@@ -132,13 +134,19 @@ func Measure(ctx context.Context, from Source, maxTTL time.Duration, progress Pr
 		return Contents{}, err
 	}
 	s.suggestEarlier(ctx, func(change) bool { return true }, counts.foundAny())
-	s.warnOfBucketLimit(shortened.Load(), limit)
+	var problems []string
+	if n := shortened.Load(); n > 0 {
+		problems = append(problems, shortenedByBucket(n, limit))
+	}
 	if n := shortenedByOwn.Load(); n > 0 {
-		s.warnf("%d documents expire earlier than in the backup, because of their collection's maxTTL", n)
+		problems = append(problems, fmt.Sprintf("%d documents expire earlier than in the backup, because of their collection's maxTTL", n))
+	}
+	for _, text := range problems {
+		s.warnf("%s", text)
 	}
 	done := counts.result(s, true)
 	done.Collections = slices.DeleteFunc(slices.Sorted(maps.Values(s.selected)), func(name string) bool {
 		return name == "_default._default"
 	})
-	return Contents{done, keys.Load(), values.Load()}, nil
+	return Contents{done, keys.Load(), values.Load(), problems}, nil
 }

@@ -40,6 +40,8 @@ type world struct {
 	rng     *rand.Rand
 	// model has the documents of orders, and "" for the keys that were deleted.
 	model map[string]string
+	// bypasses makes restores do without a manager: see [withAndWithoutManager].
+	bypasses bool
 }
 
 func inWorld(t *testing.T, test func(w *world)) {
@@ -73,7 +75,6 @@ func inWorldOf(t *testing.T, version kvnode.Version, test func(w *world)) {
 		w.cluster, err = rebalance.Open(t.Context(), config)
 		require.NoError(t, err)
 		t.Cleanup(func() { require.NoError(t, w.cluster.Close(context.Background())) })
-		w.network.Forbid("backup", managerAddr, true) // see withAndWithoutManager
 		w.createBucket("orders", 6)
 		w.createBucket("copy", 4)
 		test(w)
@@ -137,7 +138,7 @@ func (w *world) create(when backup.Schedule) backup.Created {
 
 func (w *world) restore(from backup.Source, bucket string, policy backup.Policy) backup.Restored {
 	w.Helper()
-	from.Folder = w.folder
+	from.Folder, policy.BypassManager = w.folder, policy.BypassManager || w.bypasses
 	done, err := backup.Restore(w.Context(), from, w.access(bucket), policy, nil)
 	require.NoError(w, err)
 	return done

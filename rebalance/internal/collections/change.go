@@ -211,9 +211,6 @@ func incomplete(err error) error {
 // refused.
 type Guard func(next Manifest, commit func() error) error
 
-// Unguarded is the [Guard] that allows everything.
-func Unguarded(_ Manifest, commit func() error) error { return commit() }
-
 // Change applies an edit to the bucket's current manifest, and returns the new uid. The error says
 // whether the change was made:
 //

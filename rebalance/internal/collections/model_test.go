@@ -251,7 +251,7 @@ func (w *world) create(name string) {
 			w.requested[created] = true
 		}
 		return err
-	}, Unguarded)
+	}, unguarded)
 	if err == nil || errors.Is(err, ErrIncomplete) {
 		w.acknowledged[created] = true
 	}
@@ -263,7 +263,7 @@ func (w *world) setMaxTTL(name string) {
 			w.requested[edited] = true
 		}
 		return m.SetMaxTTL(name, 60)
-	}, Unguarded)
+	}, unguarded)
 }
 
 func (w *world) drop(name string) error {
@@ -276,7 +276,7 @@ func (w *world) drop(name string) error {
 			w.mayDrop[k] = true
 		}
 		return err
-	}, Unguarded)
+	}, unguarded)
 	if err != nil && !errors.Is(err, ErrIncomplete) {
 		return err
 	}

@@ -48,7 +48,7 @@ func TestTheRecordIsBoundedWhileAServerIsDown(t *testing.T) {
 		_, err := Change(context.Background(), w, func(m *Manifest) error {
 			_, err := change.Apply(m)
 			return err
-		}, Unguarded)
+		}, unguarded)
 		return err
 	}
 	for round := range 3 {
@@ -59,3 +59,5 @@ func TestTheRecordIsBoundedWhileAServerIsDown(t *testing.T) {
 	require.NoError(t, replace(3))
 	assert.Empty(t, w.record().changed)
 }
+
+func unguarded(_ Manifest, commit func() error) error { return commit() }

@@ -57,9 +57,9 @@ func (in *Inspector) collectBuckets(out chan<- prometheus.Metric) {
 		out <- prometheus.NewInvalidMetric(vbucketsDesc, err)
 	}
 	in.collectClients(out, docs)
+	collectBackups(out, docs, in.Members.Latest().Backups)
 	statuses := in.NodeStatuses()
 	for _, doc := range docs {
-		collectBackup(out, doc.Name, in.Members.Latest().Backups[doc.UUID])
 		in.collectComparison(ctx, out, doc)
 		in.collectCompactions(out, doc)
 		condition, err := in.conditionOf(ctx, doc, statuses)

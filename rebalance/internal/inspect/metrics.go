@@ -2,6 +2,7 @@ package inspect
 
 import (
 	"cmp"
+	"slices"
 	"strings"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -9,6 +10,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/orchestrator"
 	"github.com/shearpin/shearpin/rebalance/internal/progress"
+	"github.com/shearpin/shearpin/rebalance/store"
 )
 
 // Counters are updated as the cluster's events are published, whereas gauges are computed when the
@@ -59,6 +61,8 @@ var (
 		"Whether a maintenance window is open, which suspends automatic actions.")
 	backupTimeDesc = newDesc("shearpin_backup_completed_timestamp_seconds",
 		"When the last complete backup of a bucket ended; missing if there was none.", "bucket")
+	backupMissingDesc = newDesc("shearpin_backup_missing",
+		"Whether a bucket has no complete backup, although another bucket has one.", "bucket")
 	backupFailedDesc = newDesc("shearpin_backup_failed",
 		"Whether the last attempt to back up a bucket failed.", "bucket")
 )
@@ -221,11 +225,17 @@ func collectOrchestrator(out chan<- prometheus.Metric, now orchestrator.View, in
 	}
 }
 
-func collectBackup(out chan<- prometheus.Metric, bucket string, status cluster.BackupStatus) {
-	if !status.Completed.IsZero() {
-		gauge(out, backupTimeDesc, status.Completed.Unix(), bucket)
+// collectBackups takes the buckets' backups by UUID.
+func collectBackups(out chan<- prometheus.Metric, docs []store.BucketDoc, backups map[string]cluster.BackupStatus) {
+	isAnySaved := slices.ContainsFunc(docs, func(doc store.BucketDoc) bool { return !backups[doc.UUID].Completed.IsZero() })
+	for _, doc := range docs {
+		status := backups[doc.UUID]
+		if !status.Completed.IsZero() {
+			gauge(out, backupTimeDesc, status.Completed.Unix(), doc.Name)
+		}
+		gauge(out, backupMissingDesc, oneIf(isAnySaved && status.Completed.IsZero()), doc.Name)
+		gauge(out, backupFailedDesc, oneIf(status.Error != ""), doc.Name)
 	}
-	gauge(out, backupFailedDesc, oneIf(status.Error != ""), bucket)
 }
 
 // Descriptions of the nodes' metrics. They also cover members that are down or failed over, because

@@ -22,7 +22,7 @@ type Collections interface {
 	Manifest(ctx context.Context, bucket string) (collections.Manifest, error)
 	// Change is like [collections.Change], and takes [collections.ChangeTimeout] at most. Even if
 	// the edit changes nothing, Change sends the manifest to the nodes that lack it.
-	Change(ctx context.Context, bucket string, by Author, edit collections.Edit) (uid uint64, err error)
+	Change(ctx context.Context, bucket string, edit collections.Edit) (uid uint64, err error)
 	// MayChange checks that a user is allowed to change the bucket's collections. The caller has
 	// already checked that the user may read the bucket. MayChange fails with [ErrNoAccess] if the
 	// user lacks the permission, and with another error if no node could perform the check.
@@ -36,8 +36,7 @@ const (
 	// Application is the author of ordinary changes, which an SDK or an operator requests.
 	Application Author = iota
 	// Restore marks a change that restores a backup. Such a change may use reserved system names,
-	// and is exempt from the rules for maximum TTLs. The user must have the privilege to send
-	// manifests to the engines.
+	// so the user must have the privilege to send manifests to the engines.
 	Restore
 )
 
@@ -102,13 +101,13 @@ func (s *Server) withQueueing(answer func(w http.ResponseWriter, r *http.Request
 
 // change applies an edit with [Collections.Change], and extends the connection's deadlines so that
 // they don't expire meanwhile. The request's body must have been read already.
-func (s *Server) change(w http.ResponseWriter, r *http.Request, by Author, edit collections.Edit) (uid uint64, err error) {
+func (s *Server) change(w http.ResponseWriter, r *http.Request, edit collections.Edit) (uid uint64, err error) {
 	controller := http.NewResponseController(w) // the server's own deadlines would end the wait
 	end := time.Now().Add(collections.ChangeTimeout + writeLimit)
 	if err := errors.Join(controller.SetReadDeadline(end), controller.SetWriteDeadline(end)); err != nil {
 		return 0, err
 	}
-	return s.manifests.Change(r.Context(), r.PathValue("bucket"), by, edit)
+	return s.manifests.Change(r.Context(), r.PathValue("bucket"), edit)
 }
 
 // changing returns a handler that parses a request into an edit of the collections, and applies
@@ -127,7 +126,7 @@ func (s *Server) changing(by Author, parse func(http.ResponseWriter, *http.Reque
 				refuse(w, http.StatusBadRequest, "cannot read the request")
 				return
 			}
-			uid, err = s.change(w, r, by, edit)
+			uid, err = s.change(w, r, edit)
 		}
 		if errors.Is(err, collections.ErrIncomplete) {
 			s.log.Info("collections_incomplete", "bucket", bucket, "err", err)
@@ -163,7 +162,7 @@ func (s *Server) ensure(w http.ResponseWriter, r *http.Request, _ string) {
 		refuse(w, http.StatusBadRequest, "the manifest's uid must be a hexadecimal number")
 		return
 	}
-	uid, err := s.change(w, r, Application, func(*collections.Manifest) error { return nil })
+	uid, err := s.change(w, r, func(*collections.Manifest) error { return nil })
 	if err == nil && uid < wanted {
 		err = collections.ErrIncomplete
 	}

@@ -59,7 +59,7 @@ func (k *keeper) Manifest(context.Context, string) (collections.Manifest, error)
 	return collections.Parse([]byte(k.manifest))
 }
 
-func (k *keeper) Change(ctx context.Context, bucket string, _ mgmt.Author, edit collections.Edit) (uid uint64, err error) {
+func (k *keeper) Change(ctx context.Context, bucket string, edit collections.Edit) (uid uint64, err error) {
 	m, err := k.Manifest(ctx, bucket)
 	next := m.Successor()
 	if err = cmp.Or(err, edit(&next)); err != nil {

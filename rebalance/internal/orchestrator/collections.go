@@ -15,9 +15,9 @@ import (
 // package collections. This file adds two things: it takes the lock on the bucket's collections,
 // and it checks any changed maximum TTLs with the functions in ttl_edits.go.
 
-// ChangeCollections takes the lock on the bucket's collections, and calls [collections.Change]. If
-// the argument checksTTLs is set, it refuses a change that breaks the rules for maximum TTLs.
-func (c *Control) ChangeCollections(ctx context.Context, bucket string, checksTTLs bool, edit collections.Edit) (uid uint64, err error) {
+// ChangeCollections takes the lock on the bucket's collections, and calls [collections.Change]. It
+// refuses a change that breaks the rules for maximum TTLs.
+func (c *Control) ChangeCollections(ctx context.Context, bucket string, edit collections.Edit) (uid uint64, err error) {
 	ctx, cancel := context.WithTimeout(ctx, collections.ChangeTimeout)
 	defer cancel()
 	lock, err := c.Publisher.LockCollections(ctx, bucket)
@@ -25,9 +25,6 @@ func (c *Control) ChangeCollections(ctx context.Context, bucket string, checksTT
 		return 0, err
 	}
 	defer lock.Unlock()
-	if !checksTTLs {
-		return lock.Change(ctx, edit, collections.Unguarded)
-	}
 	return lock.Change(ctx, edit, func(next collections.Manifest, commit func() error) error {
 		return c.editTTLsLocked(ctx, lock, bucket, func(e ttlEdit) error { return e.guardManifest(ctx, next, commit) })
 	})

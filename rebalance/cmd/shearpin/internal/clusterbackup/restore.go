@@ -21,7 +21,7 @@ import (
 
 // Restore restores a cluster backup into the job's cluster. That cluster must have no documents,
 // unless they were written by an unfinished restore of the same source cluster. A dry run changes
-// nothing.
+// nothing. The policy applies to each bucket.
 //
 // A backup folder can hold backups of several clusters. The from parameter selects one by name or
 // UUID, and may be empty if there is only one.
@@ -33,7 +33,8 @@ import (
 // the users, applications may have changed data since. The second attempt then only restores the
 // buckets that failed or are empty. Restoring the other buckets or the users again would bring back
 // deleted documents and old passwords.
-func (j *Job) Restore(ctx context.Context, from string, dryRun bool) (done Result[backup.Restored], err error) {
+func (j *Job) Restore(ctx context.Context, from string, policy backup.Policy) (done Result[backup.Restored], err error) {
+	dryRun := policy.DryRun
 	all, unreadable := loadSettings(j.Folder)
 	s, err := choose(all, from, j.Folder)
 	if unreadable != nil && (from == "" || err != nil) {
@@ -76,6 +77,9 @@ func (j *Job) Restore(ctx context.Context, from string, dryRun bool) (done Resul
 	if err := j.checkRoom(ctx, buckets, status.Status, dryRun); err != nil {
 		return done, err
 	}
+	if err := checkExpiries(buckets, policy); err != nil {
+		return done, err
+	}
 	done.DryRun = dryRun
 	if !dryRun {
 		if err := j.markUnfinished(ctx, mark); err != nil {
@@ -84,7 +88,7 @@ func (j *Job) Restore(ctx context.Context, from string, dryRun bool) (done Resul
 	}
 	var left []string
 	for _, b := range buckets {
-		one, failed := j.restoreBucket(ctx, b, dryRun)
+		one, failed := j.restoreBucket(ctx, b, policy)
 		err = errors.Join(err, done.add(b.Name, one, one.Backup != 0, failed))
 		if ctx.Err() != nil {
 			return done, err
@@ -169,7 +173,22 @@ func (j *Job) checkRoom(ctx context.Context, buckets []plannedBucket, status clu
 	return err
 }
 
-func (j *Job) restoreBucket(ctx context.Context, b plannedBucket, dryRun bool) (done backup.Restored, err error) {
+// checkExpiries fails if a maximum TTL that was saved with a bucket would make the bucket's older
+// documents expire early, unless the policy allows that.
+func checkExpiries(buckets []plannedBucket, policy backup.Policy) (err error) {
+	for _, b := range buckets {
+		for _, text := range b.contents.Shortened {
+			err = errors.Join(err, fmt.Errorf("%q: %s", b.Name, text))
+		}
+	}
+	if err == nil || policy.DryRun || policy.ShortenExpiry {
+		return nil
+	}
+	return fmt.Errorf("nothing was restored: %w\n%s", err, advice.ShortenExpiry)
+}
+
+func (j *Job) restoreBucket(ctx context.Context, b plannedBucket, policy backup.Policy) (done backup.Restored, err error) {
+	dryRun := policy.DryRun
 	if !dryRun {
 		err = j.createBucket(ctx, b)
 	}
@@ -182,7 +201,7 @@ func (j *Job) restoreBucket(ctx context.Context, b plannedBucket, dryRun bool) (
 		}
 		return b.contents.Restored, nil
 	}
-	policy := backup.Policy{WholeManifest: true, DryRun: dryRun}
+	policy.WholeManifest = true
 	if dryRun && b.edits.MaxTTL != "" {
 		policy.PlannedMaxTTL = new(defaults.MaxTTL(b.edits))
 	}
@@ -357,11 +376,10 @@ func (j *Job) adapt(b *plannedBucket, status cluster.Status, filled []string) {
 
 // createBucket ensures that the bucket b exists with the planned settings.
 func (j *Job) createBucket(ctx context.Context, b plannedBucket) (err error) {
+	b.AnyVBuckets = b.VBuckets != 0 && !defaults.IsUsualVBuckets(b.VBuckets)
 	if b.replaces {
-		_, err = j.Manager.DeleteBucket(ctx, b.Name, client.Erase{Confirm: true})
-	}
-	if err == nil && (b.existing == nil || b.replaces) {
-		b.AnyVBuckets = b.VBuckets != 0 && !defaults.IsUsualVBuckets(b.VBuckets)
+		err = j.replaceBucket(ctx, b.Bucket)
+	} else if b.existing == nil {
 		_, err = j.Manager.CreateBucket(ctx, b.Bucket)
 	}
 	if err == nil && b.QuotaBytes != 0 {
@@ -369,6 +387,25 @@ func (j *Job) createBucket(ctx context.Context, b plannedBucket) (err error) {
 			QuotaBytes: &b.QuotaBytes, Copy: &b.Copy,
 			Compaction: cmp.Or(b.Compaction, &cluster.BucketCompaction{}), BucketSettings: b.edits,
 		})
+	}
+	return err
+}
+
+// replaceBucket deletes a bucket and creates it again. The operator has asked for no deletion, so
+// the users get back the roles that they lose by it.
+func (j *Job) replaceBucket(ctx context.Context, b client.Bucket) error {
+	before, err := j.Manager.Users(ctx)
+	if err != nil {
+		return err
+	}
+	if _, err = j.Manager.DeleteBucket(ctx, b.Name, client.Erase{Confirm: true}); err == nil {
+		_, err = j.Manager.CreateBucket(ctx, b)
+	}
+	for _, user := range before.Users {
+		if slices.ContainsFunc(user.Roles, func(role cluster.Role) bool { return strings.HasSuffix(string(role), ":"+b.Name) }) {
+			_, failed := j.Manager.EditUser(ctx, user.Name, cluster.UserEdit{Roles: user.Roles})
+			err = errors.Join(err, failed)
+		}
 	}
 	return err
 }

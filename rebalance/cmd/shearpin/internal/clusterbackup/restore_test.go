@@ -2,6 +2,10 @@ package clusterbackup
 
 import (
 	"encoding/json"
+	"fmt"
+	"io"
+	"net/http"
+	"net/http/httptest"
 	"strings"
 	"testing"
 
@@ -52,4 +56,23 @@ func TestARestoreNamesTheSettingsThatItResets(t *testing.T) {
 	existing := cluster.BucketStatus{Name: "orders", BucketSettings: cluster.BucketSettings{ConflictResolution: "lww"}}
 	job.adapt(&b, cluster.Status{Members: []cluster.Member{{Membership: cluster.Active}}, Buckets: []cluster.BucketStatus{existing}}, nil)
 	assert.Equal(t, []string{`"orders" gets conflict_resolution seqno instead of lww, because the backup has no other value`}, warnings)
+}
+
+func TestUsersKeepTheirRolesForABucketThatARestoreReplaces(t *testing.T) {
+	requests := make(chan string, 10)
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		body, err := io.ReadAll(r.Body)
+		assert.NoError(t, err)
+		if r.Method == http.MethodPatch {
+			requests <- r.URL.Path + " " + strings.TrimSpace(string(body))
+		}
+		w.Header().Set("Content-Type", "application/json")
+		fmt.Fprint(w, `{"users":[{"name":"shop","roles":["data_reader:orders"]},{"name":"depot","roles":["data_reader:stock"]}]}`)
+	}))
+	defer server.Close()
+	job := Job{Manager: client.NewTCPClient(server.Listener.Addr().String(), "token")}
+	defer job.Manager.Close()
+	require.NoError(t, job.replaceBucket(t.Context(), client.Bucket{Name: "orders"}))
+	require.Len(t, requests, 1)
+	assert.Equal(t, `/api/v1/users/shop {"roles":["data_reader:orders"]}`, <-requests)
 }

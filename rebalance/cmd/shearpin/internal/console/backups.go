@@ -42,7 +42,7 @@ func (c *Console) BackupCreated(b backup.Created) {
 		c.Step("the previous backup is damaged, so this one doesn't build on it: " + b.Damage)
 	}
 	if b.PurgeUnknown {
-		c.Step("this user can't read the bucket's tombstone_age: use --full for a cache, or if the previous backup is older than that")
+		c.Step("this backup is full, because this user may not read the bucket's statistics, which show whether an increment is safe")
 	}
 	if b.Resumed {
 		c.Step("continued an interrupted backup")

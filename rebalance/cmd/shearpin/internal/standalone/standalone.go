@@ -195,7 +195,7 @@ func (s source) Manifest(_ context.Context, bucket string) (collections.Manifest
 // Change edits the bucket's manifest. Concurrent calls need no lock: if two calls edit the same
 // version of the manifest, the node accepts only one of the results. The call that loses the race
 // reads the manifest again and retries.
-func (s source) Change(ctx context.Context, bucket string, _ mgmt.Author, edit collections.Edit) (uid uint64, err error) {
+func (s source) Change(ctx context.Context, bucket string, edit collections.Edit) (uid uint64, err error) {
 	ctx, cancel := context.WithTimeout(ctx, collections.ChangeTimeout)
 	defer cancel()
 	var refusal error

@@ -555,7 +555,18 @@ tests:
       - {series: 'shearpin_backup_completed_timestamp_seconds{bucket="stock"}', values: 0x288 86400x212}
       - {series: 'shearpin_backup_failed{bucket="orders"}', values: 0x6 1x12}
       - {series: 'shearpin_backup_failed{bucket="never"}', values: 0x500}
+      - {series: 'shearpin_backup_missing{bucket="carts"}', values: 1x500}
+      - {series: 'shearpin_backup_missing{bucket="stock"}', values: 1x288 0x212}
     alert_rule_test:
+      - {alertname: ShearpinBackupMissing, eval_time: 25h}
+      - alertname: ShearpinBackupMissing
+        eval_time: 27h
+        exp_alerts:
+          - exp_labels: {severity: warning, bucket: carts}
+            exp_annotations:
+              summary: Other buckets are backed up, but carts never was
+              description: Add the bucket to your backups. shearpin backup create-cluster saves all buckets.
+              runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/backup.md#when-backups-stop
       - {alertname: ShearpinBackupTooOld, eval_time: 35h}
       - alertname: ShearpinBackupTooOld
         eval_time: 37h

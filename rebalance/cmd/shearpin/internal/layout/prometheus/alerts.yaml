@@ -373,6 +373,15 @@ groups:
           summary: The last complete backup of {{ $labels.bucket }} is more than 36 hours old
           description: A night has been missed. Look at the timer, and at the machine that makes the backups.
           runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/backup.md#when-backups-stop
+      # The wait gives a new bucket time for its first nightly backup.
+      - alert: ShearpinBackupMissing
+        expr: shearpin_backup_missing == 1
+        for: 26h
+        labels: {severity: warning}
+        annotations:
+          summary: Other buckets are backed up, but {{ $labels.bucket }} never was
+          description: Add the bucket to your backups. shearpin backup create-cluster saves all buckets.
+          runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/backup.md#when-backups-stop
       - alert: ShearpinBackupFailed
         expr: shearpin_backup_failed == 1
         labels: {severity: warning}
