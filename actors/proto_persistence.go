@@ -344,13 +344,13 @@ func (w *journalWriter) install(chains contextChains) {
 func (w *journalWriter) whileClaimed(envelope *actor.MessageEnvelope, callback func()) {
 	journals := &w.owner.shared.journals
 	if w.claim == nil || !w.claim.beginCallback() {
-		if claim, err := journals.take(w); err == nil && claim != nil && claim.beginCallback() {
-			w.claim = claim
-		} else {
+		claim, err := journals.take(w)
+		if err != nil || claim == nil || !claim.beginCallback() {
 			w.claim = nil
 			w.refuse(envelope)
 			return
 		}
+		w.claim = claim
 	}
 	returned := false
 	defer func() {

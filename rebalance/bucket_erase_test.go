@@ -1,7 +1,6 @@
 package rebalance
 
 import (
-	"bytes"
 	"context"
 	"testing"
 	"testing/synctest"
@@ -293,13 +292,4 @@ func TestAFlushFailsIfAServerIsLostDuringIt(t *testing.T) {
 		require.NoError(t, err)
 		fc.requireErased(false)
 	})
-}
-
-// restore copies a store through a backup.
-func restore(ctx context.Context, from, to store.Store) error {
-	var backup bytes.Buffer
-	if err := store.Backup(ctx, from, &backup); err != nil {
-		return err
-	}
-	return store.Restore(ctx, &backup, to)
 }

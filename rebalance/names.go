@@ -306,9 +306,6 @@ type Lifetime = cluster.Lifetime
 // LoggedEvent is an entry of a cluster's event log. See [cluster.LoggedEvent].
 type LoggedEvent = cluster.LoggedEvent
 
-// Removal has the options of [Cluster.RemoveNodeWith]. See [cluster.Removal].
-type Removal = cluster.Removal
-
 // LostVBuckets means that a rebalance refused to move a bucket. See [cluster.LostVBuckets].
 type LostVBuckets = cluster.LostVBuckets
 
@@ -502,6 +499,9 @@ type Remedy = cluster.Remedy
 // if the error's original type could not be preserved. See [cluster.RemoteError].
 type RemoteError = cluster.RemoteError
 
+// Removal has the options of [Cluster.RemoveNodeWith]. See [cluster.Removal].
+type Removal = cluster.Removal
+
 // ReplacedError means that the agents now follow another manager. See [cluster.ReplacedError].
 type ReplacedError = cluster.ReplacedError
 
@@ -600,7 +600,8 @@ type TargetSet = cluster.TargetSet
 // See [cluster.TwoNamesError].
 type TwoNamesError = cluster.TwoNamesError
 
-// UnknownBucket is a bucket that the nodes have and the store lacks. See [cluster.UnknownBucket].
+// UnknownBucket is a bucket that the nodes have and the store lacks, such as one that was created
+// after the backup from which the store was restored. See [cluster.UnknownBucket].
 type UnknownBucket = cluster.UnknownBucket
 
 // UnknownVBucket means that the manager can't tell which copy of a vbucket will end up active.
@@ -714,7 +715,6 @@ const (
 	NodeNoAgent            = cluster.NodeNoAgent
 	NodeNoBucket           = cluster.NodeNoBucket
 	NodeNotPersisting      = cluster.NodeNotPersisting
-	NodeWrongClock         = cluster.NodeWrongClock
 	NodeOther              = cluster.NodeOther
 	NodeRefused            = cluster.NodeRefused
 	NodeRemoval            = cluster.NodeRemoval
@@ -726,6 +726,7 @@ const (
 	NodeUp                 = cluster.NodeUp
 	NodeWarmingUp          = cluster.NodeWarmingUp
 	NodeWarmupOOM          = cluster.NodeWarmupOOM
+	NodeWrongClock         = cluster.NodeWrongClock
 	NormalRebalance        = cluster.NormalRebalance
 	NotCompared            = cluster.NotCompared
 	Partial                = cluster.Partial
@@ -745,7 +746,6 @@ const (
 	RebuildType            = cluster.RebuildType
 	RefusedBusy            = cluster.RefusedBusy
 	RefusedConflict        = cluster.RefusedConflict
-	RefusedWrongCopy       = cluster.RefusedWrongCopy
 	RefusedCopiesSilent    = cluster.RefusedCopiesSilent
 	RefusedDurableMajority = cluster.RefusedDurableMajority
 	RefusedFull            = cluster.RefusedFull
@@ -757,6 +757,7 @@ const (
 	RefusedNoMajority      = cluster.RefusedNoMajority
 	RefusedOther           = cluster.RefusedOther
 	RefusedStaleCopy       = cluster.RefusedStaleCopy
+	RefusedWrongCopy       = cluster.RefusedWrongCopy
 	RetryInProgress        = cluster.RetryInProgress
 	RetryNotPending        = cluster.RetryNotPending
 	RetryPending           = cluster.RetryPending
@@ -800,8 +801,6 @@ var (
 	ErrChoiceNotConfirmed   = cluster.ErrChoiceNotConfirmed
 	ErrClosed               = cluster.ErrClosed
 	ErrCopiesInDoubt        = cluster.ErrCopiesInDoubt
-	ErrWrongCopy            = cluster.ErrWrongCopy
-	ErrLossNotAllowed       = cluster.ErrLossNotAllowed
 	ErrDeletionNotConfirmed = cluster.ErrDeletionNotConfirmed
 	ErrExists               = cluster.ErrExists
 	ErrExpiryNotConfirmed   = cluster.ErrExpiryNotConfirmed
@@ -809,6 +808,7 @@ var (
 	ErrForeignStore         = cluster.ErrForeignStore
 	ErrInterrupted          = cluster.ErrInterrupted
 	ErrInvalidSetting       = cluster.ErrInvalidSetting
+	ErrLossNotAllowed       = cluster.ErrLossNotAllowed
 	ErrMapChanged           = cluster.ErrMapChanged
 	ErrMayBeServing         = cluster.ErrMayBeServing
 	ErrMembersChanging      = cluster.ErrMembersChanging
@@ -824,4 +824,5 @@ var (
 	ErrStopped              = cluster.ErrStopped
 	ErrSwitchBegun          = cluster.ErrSwitchBegun
 	ErrUnknownNode          = cluster.ErrUnknownNode
+	ErrWrongCopy            = cluster.ErrWrongCopy
 )

@@ -107,8 +107,11 @@ func TestTheAcceptedLossOfExistingVBucketsIsReported(t *testing.T) {
 		require.NoError(t, report.Err)
 		status, err := f.manager.Status(t.Context())
 		require.NoError(t, err)
-		require.Len(t, status.Buckets[0].Losses, 1)
-		assert.Len(t, status.Buckets[0].Losses[0].VBuckets, 8)
+		byEmptied := map[bool]int{}
+		for _, loss := range status.Buckets[0].Losses {
+			byEmptied[loss.Emptied] += len(loss.VBuckets)
+		}
+		assert.Equal(t, map[bool]int{true: 8, false: 8}, byEmptied, "nothing proves to a new store that the other files are complete")
 	})
 }
 

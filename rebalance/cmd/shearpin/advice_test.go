@@ -22,6 +22,7 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/rebalance/internal/advice"
+	"github.com/shearpin/shearpin/rebalance/internal/mirror"
 	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 	"github.com/shearpin/shearpin/test/long"
@@ -633,6 +634,32 @@ var stories = map[string]func(t *testing.T){
 		text, err := c.run("shearpin rebalance --standalone")
 		require.NoError(t, err)
 		c.reads(text, advice.NoManager())
+	},
+	"a store lacks a bucket": func(t *testing.T) {
+		c := newFaultyCluster(t, 2, 2, 1)
+		c.require("shearpin store backup old; shearpin buckets create carts --vbuckets 4; shearpin set carts key value")
+		c.stop()
+		c.require("rm s.db; shearpin store restore old")
+		c.start()
+		c.follow(c.awaitOutput("shearpin status", "not in the manager's store"), advice.UnknownBucket("carts", []string{"n0", "n1"}))
+		c.healthy()
+		c.awaitOutput("shearpin get carts key", "value")
+		c.requireDocuments()
+
+		// test/managers causes a dispute about the users, and ends it by a change of a user.
+		c.follow((&mirror.DisputeError{Node: "n1"}).Error(), advice.DisputedUsers())
+	},
+	"a node hangs during a flush": func(t *testing.T) {
+		c := newFaultyCluster(t, 3, 3, 1)
+		c.require("shearpin buckets create carts --vbuckets 4")
+		c.healthy()
+		c.nodes[1].Pause()
+		c.awaitOutput("shearpin status", "With n1 down")
+		printed, err := c.run("shearpin buckets flush carts --yes")
+		require.Error(t, err)
+		c.follow(printed, advice.SilentServers([]string{"n1"}))
+		c.require("shearpin buckets flush carts --yes")
+		c.requireDocuments()
 	},
 	"an old store": func(t *testing.T) {
 		c := newFaultyCluster(t, 3, 3, 1)

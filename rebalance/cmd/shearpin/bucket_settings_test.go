@@ -233,7 +233,7 @@ func TestNoTypeDropsABucketSetting(t *testing.T) {
 	for i, field := range reflect.VisibleFields(reflect.TypeOf(all)) {
 		if value := reflect.ValueOf(&all).Elem().FieldByIndex(field.Index); value.CanInt() {
 			value.SetInt(int64(i))
-		} else if !field.Anonymous && field.Name != "Name" && field.Name != "AnyVBuckets" { // these two aren't settings
+		} else if !field.Anonymous && !slices.Contains([]string{"Name", "AnyVBuckets", "AllowLoss"}, field.Name) { // no settings
 			value.SetString(field.Name)
 		}
 	}

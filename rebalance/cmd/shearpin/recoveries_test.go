@@ -225,7 +225,7 @@ func TestRecoveryKeepsExpiriesThatAreOlderThanTheMaxTTL(t *testing.T) {
 	rc.requireDocuments("orders", want)
 	assert.Equal(t, limits, rc.collections("orders"))
 
-	// Now the collections exist, and were flushed with their limits. New copies would apply that one.
+	// Now the collections exist. New copies would apply the limit with which carts was flushed.
 	rc.run("buckets flush orders --yes")
 	assert.Contains(t, rc.run("backup restore-cluster %s", rc.backups), "carts gets a maxTTL of 3601 seconds instead of 3600")
 	rc.addNode()

@@ -113,7 +113,7 @@ func (r *restoration) postponeLimits(ctx context.Context, exceeded map[uint32]in
 func (r *restoration) remind(ctx context.Context, to *destination) error {
 	_, err := r.editManifest(ctx, collections.Restore{Add: []collections.Addition{{Name: reminderOf(to.name)}}})
 	if to.hasReminder = err == nil; refusalIn(err) != nil {
-		return nil
+		return nil //nolint:nilerr // see above
 	}
 	return err
 }

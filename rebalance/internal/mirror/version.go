@@ -8,10 +8,12 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/remote/wire"
 )
 
-// Copy is what an agent keeps, Record is one of its records, and Version is that record's version.
 type (
-	Copy    = wire.Mirror
-	Record  = wire.Mirrored
+	// Copy is what an agent keeps.
+	Copy = wire.Mirror
+	// Record is one record of a [Copy].
+	Record = wire.Mirrored
+	// Version is the version of a [Record].
 	Version = wire.Version
 )
 

@@ -28,8 +28,8 @@ const closePublishTimeout = 2 * time.Second
 func (c *Control) FinishTakeovers(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, c.Limits.Move.Takeover)
 	defer cancel()
-	wasRunning, err := c.orchestrator().Call(ctx, closeCall{})
-	if err != nil || wasRunning != true {
+	answer, err := c.orchestrator().Call(ctx, closeCall{})
+	if wasRunning, _ := answer.(bool); err != nil || !wasRunning {
 		return err
 	}
 	ctx, cancel = context.WithTimeout(ctx, closePublishTimeout)

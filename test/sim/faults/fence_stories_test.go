@@ -61,6 +61,7 @@ func TestANodeThatIsCutOffStopsServingBeforeItsFailover(t *testing.T) {
 }
 
 func TestACutThatHealsBeforeTheFailoverLosesNothing(t *testing.T) {
+	t.Parallel()
 	for name, c := range map[string]struct{ before, meanwhile string }{
 		"nothing else happens":     {"wait 1ms", "wait 1ms"},
 		"a maintenance window":     {"wait 1ms", "maintenance on"},
@@ -84,6 +85,7 @@ func TestACutThatHealsBeforeTheFailoverLosesNothing(t *testing.T) {
 }
 
 func TestNoNodeIsFencedWithoutACause(t *testing.T) {
+	t.Parallel()
 	for name, story := range map[string]string{
 		"the manager is down":                "stop-manager",
 		"the manager can't reach the node":   "drop manager n1",
@@ -135,6 +137,7 @@ func TestAMinorityServesAgainWhenARebootingMachineIsBack(t *testing.T) {
 }
 
 func TestMachinesBootOneByOneAfterAPowerFailure(t *testing.T) {
+	t.Parallel()
 	for name, lastGasp := range map[string]string{"at once": "1ms", "one machine holds out for a while": "20s"} {
 		t.Run(name, func(t *testing.T) {
 			withFences(t, orders, func(t *testing.T, w *world) {
@@ -150,6 +153,7 @@ func TestMachinesBootOneByOneAfterAPowerFailure(t *testing.T) {
 }
 
 func TestFencedCopiesAreAdoptedAsActives(t *testing.T) {
+	t.Parallel()
 	for name, restart := range map[string]string{
 		"from the engines' map": "wait 1ms",
 		"from the copies":       "stop n0, stop n1, stop n2, kill-agent n1, start-agent n1, start n0, start n1, start n2",
