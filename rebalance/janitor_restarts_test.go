@@ -14,6 +14,8 @@ import (
 
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/dcp/mcbp"
+	"github.com/shearpin/shearpin/rebalance/internal/diverged"
+	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 	"github.com/shearpin/shearpin/test/long"
 )
@@ -437,16 +439,32 @@ func TestAKillDuringATakeoverLeavesOneActiveWithAllSurvivingWrites(t *testing.T)
 	}
 }
 
+// recordingSaver notes whose changes are to be saved, because fake nodes have none to stream.
+type recordingSaver struct {
+	diverged.Saver
+	nodes chan string
+}
+
+func (s recordingSaver) Save(_ context.Context, node string, what workercmd.Save) error {
+	if len(what.Tails) > 0 {
+		s.nodes <- node
+	}
+	return nil
+}
+
 // A replica comes back as an active, and a client deletes on it before it is admitted.
 func TestASecondActiveThatWasNeverAdmittedCausesNoConflict(t *testing.T) {
 	long.Only(t)
 	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
-		chain := fc.chains()[0]
+		chain, saved := fc.chains()[0], make(chan string, 10)
+		fc.cluster.janitor.Repairer.Saver = recordingSaver{fc.cluster.janitor.Repairer.Saver, saved}
 		fc.world.kill(chain[1], nil, 0)
 		fc.world.writeTo(chain[0], 0, 10)
 		fc.world.writeTo(chain[1], 0, 20)
 		require.NoError(t, after(t.Context(), time.Minute))
 		require.NoError(t, fc.janitor().Problem())
+		require.Len(t, saved, 1)
+		assert.Equal(t, chain[1], <-saved)
 		fc.before[0] += 10
 		fc.requireServed()
 		fc.requireStreams()

@@ -283,7 +283,7 @@ func TestStatusNamesAConfiguredNodeWithDocumentsOfItsOwn(t *testing.T) {
 	require.NoError(t, w.Cluster.Close(w.Ctx))
 	serveStandalone(w, "n1", stock, "its own")
 	cluster, err := rebalance.Open(w.Ctx, rebalance.Config{
-		Store: kept, Credentials: clustertest.Admin, JanitorInterval: time.Hour, Nodes: []rebalance.Node{w.Node("n1")},
+		Store: kept, Credentials: clustertest.Admin, JanitorInterval: time.Hour, Nodes: []rebalance.Node{w.Node("n0"), w.Node("n1")},
 	})
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, cluster.Close(context.Background())) })
