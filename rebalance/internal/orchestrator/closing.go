@@ -35,10 +35,13 @@ func (c *Control) FinishTakeovers(ctx context.Context) error {
 	ctx, cancel = context.WithTimeout(ctx, closePublishTimeout)
 	defer cancel()
 	docs, err := c.Buckets.List(ctx)
+	if err != nil { // no takeover is affected, and the next manager publishes the maps
+		c.log.Warn("maps_not_published", "err", err)
+	}
 	for _, doc := range docs {
 		c.Buckets.TryPublish(ctx, doc.Name, c.log.With("bucket", doc.Name))
 	}
-	return err
+	return nil
 }
 
 func (o *orchestrator) handleClose(c *actors.Context, from actors.From) {
