@@ -184,13 +184,24 @@ var stories = map[string]func(t *testing.T){
 		c.follow(c.awaitOutput("shearpin status", "A handover has stopped"), advice.StoppedFailover([]string{"n2"}))
 		c.requireDocuments()
 	},
+	"a node restarts while it is being removed": func(t *testing.T) {
+		c := newFaultyCluster(t, 3, 3, 1)
+		require.NoError(t, c.nodes[2].Stop())
+		_, err := c.run("shearpin rebalance --remove n2")
+		require.Error(t, err)
+		require.NoError(t, c.nodes[2].Restart())
+		c.healthy()
+		c.follow(c.awaitOutput("shearpin status", "Finish taking"), advice.Leaving([]string{"n2"}, nil, nil))
+		c.awaitOutput("shearpin wait --healthy", "healthy: 2 nodes")
+		c.requireDocuments()
+	},
 	"a node dies while it is being removed": func(t *testing.T) {
 		c := newFaultyCluster(t, 3, 3, 1)
 		require.NoError(t, c.nodes[2].Stop())
 		_, err := c.run("shearpin rebalance --remove n2")
 		require.Error(t, err)
 		c.follow(c.awaitOutput("shearpin status", "With n2 down"), advice.NodesDown([]string{"n2"}))
-		c.follow(c.awaitOutput("shearpin status", "Finish taking"), advice.Leaving([]string{"n2"}, nil, nil))
+		c.follow(c.awaitOutput("shearpin status", "Finish taking"), advice.LeavingDown([]string{"n2"}, []string{"n2"}, nil))
 		c.awaitOutput("shearpin wait --healthy", "healthy: 2 nodes")
 		c.requireDocuments()
 	},
@@ -279,7 +290,7 @@ var stories = map[string]func(t *testing.T){
 		c.healthy()
 
 		damageReplica()
-		c.require("shearpin failover " + chain[0])
+		c.require("shearpin failover --allow-unsafe " + chain[0])
 		text = c.awaitOutput("shearpin status", "has left the chain")
 		giveUp := advice.GiveUpCopy("orders", chain[0], vbs)
 		require.Contains(t, text, advice.AfterVerifying("orders", vbs, giveUp).String())
@@ -547,7 +558,8 @@ var stories = map[string]func(t *testing.T){
 		require.NoError(t, c.nodes[1].Close())
 		c.require("rm -r n1")
 		c.nodes[1] = c.startNode(1, addr)
-		c.awaitOutput("shearpin janitor; shearpin status", "8 vbuckets (0-7) lost all documents")
+		c.awaitOutput("shearpin janitor; shearpin status", "8 vbuckets are held (lost)", "shearpin add-back n0")
+		c.awaitOutput("shearpin rebalance --allow-loss; shearpin status", "8 vbuckets (0-7) lost all documents")
 		c.set(1, 0, 1)
 		c.set(1, 1, 500)
 		require.NoError(t, c.nodes[0].Restart())

@@ -332,6 +332,13 @@ func Leaving(nodes, keep, buckets []string) Advice {
 	return Advice{"Finish taking " + And(nodes) + " out; any other rebalance cancels the removal", command("rebalance", args...)}
 }
 
+// LeavingDown is like [Leaving], for a removal of failed-over nodes of which some are down. It
+// needs consent, because their diverged changes can't be saved.
+func LeavingDown(nodes, down, buckets []string) Advice {
+	way := Leaving(nodes, nil, buckets)
+	return Advice{way.Text + ". That gives up any changes that are only on " + And(down), way.Command + " --allow-loss"}
+}
+
 // FullDiskHandover advises a graceful failover for a node that is about to stop and has a full
 // disk. A node normally asks for its actives to be moved away by writing a file, which a full disk
 // prevents.

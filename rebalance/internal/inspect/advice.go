@@ -352,7 +352,12 @@ func (in *Inspector) plans(ctx context.Context, docs []store.BucketDoc, returns 
 	if l.Remove {
 		keep = nil
 	}
-	p.leaving, p.finish = l.Nodes, remedies(advice.Leaving(l.Nodes, keep, buckets))
+	way := advice.Leaving(l.Nodes, keep, buckets)
+	down := lists.Keep(failedOver, func(name string) bool { return in.Health.Node(name).State == cluster.NodeDown })
+	if l.Remove && len(down) > 0 {
+		way = advice.LeavingDown(l.Nodes, down, buckets)
+	}
+	p.leaving, p.finish = l.Nodes, remedies(way)
 	return p
 }
 
