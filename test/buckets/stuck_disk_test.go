@@ -69,14 +69,15 @@ func TestACopyIsKeptUntilTheChangesInItsMemoryAreSaved(t *testing.T) {
 }
 
 // A damaged index makes an engine's flushes fail for ever, and the cure is to replace that copy.
+// Here the flushes fail because the disk is full, which the manager learns while it saves the copy.
 func TestACopyWhoseFlushesFailIsSavedFromMemory(t *testing.T) {
-	onStuckDisks(t, []fault.Action{failingDisk}, func(t *testing.T, d *damaged, _ string, free func()) {
+	onStuckDisks(t, []fault.Action{failingDisk}, func(t *testing.T, d *damaged, stuck string, _ func()) {
 		active := d.Map()[d.vb].Active()
 		copies, err := d.Client(active).VBuckets(d.Ctx)
 		require.NoError(t, err)
 		actortest.Elapse(time.Second)
-		defer time.AfterFunc(5*time.Second, free).Stop() // for the new copy
-		require.NoError(t, d.choose(active, false))
+		require.ErrorContains(t, d.choose(active, false), "make room first")
 		assert.EqualValues(t, copies[d.vb].NumItems, d.status().Saved[0].Changes)
+		assert.True(t, d.Map()[d.vb].Contains(stuck))
 	})
 }

@@ -2,6 +2,7 @@ package compat
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"path/filepath"
@@ -145,7 +146,12 @@ func TestAManagerOpensStoresOfEarlierReleases(t *testing.T) {
 			kept, err := store.OpenFile(filepath.Join(dir, "store.db"))
 			require.NoError(t, err)
 			defer kept.Close()
-			cluster, err := rebalance.Open(ctx, rebalance.Config{Nodes: nodes, Store: kept})
+			// All nodes have new addresses, so only the name shows that this is the right store.
+			var identity rebalance.ClusterIdentity
+			if text, _, err := kept.Get(ctx, "identity"); !errors.Is(err, store.ErrNotFound) {
+				require.NoError(t, errors.Join(err, json.Unmarshal(text, &identity)))
+			}
+			cluster, err := rebalance.Open(ctx, rebalance.Config{Name: identity.Name, Nodes: nodes, Store: kept})
 			require.NoError(t, err)
 			defer func() { require.NoError(t, cluster.Close(context.WithoutCancel(ctx))) }()
 

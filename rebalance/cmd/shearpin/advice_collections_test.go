@@ -63,7 +63,7 @@ func TestTheStatusSaysHowToResolveAConflictOfCollections(t *testing.T) {
 				}
 			} else {
 				ordinary, err := c.run("shearpin backup create orders " + t.TempDir())
-				require.NoError(t, err, ordinary)
+				require.Error(t, err, ordinary)
 				c.follow(ordinary, advice.OmittedCollection("orders"), "FOLDER", t.TempDir())
 				c.reads(text, advice.DropConflictingCollection("orders", versions[1], versions[0]))
 				c.follow(text, advice.DropConflictingCollection("orders", versions[0], versions[1]), versions[0], versions[0]+" --yes")

@@ -28,7 +28,7 @@ func TestTheAdviceToStartAMoveOverWorks(t *testing.T) {
 	rc.run("backup restore %s new", rc.path("move"))
 	rc.run("backup restore %s new --catch-up", rc.path("move"))
 	rc.run("buckets flush new --yes")
-	rc.run("backup restore %s new", rc.path("move"))
+	require.Contains(t, rc.fails("backup restore %s new", rc.path("move")), "expire earlier")
 	refusal := rc.fails("backup restore %s new --catch-up", rc.path("move"))
 	require.Contains(t, refusal, "shearpin buckets delete")
 	require.Contains(t, refusal, "only safe before clients")

@@ -234,7 +234,11 @@ func (h *history) loseVBuckets() {
 	}
 	for _, name := range historyBuckets {
 		for _, command := range advised(h.run("status"), "backup restore FOLDER "+name+" ") {
-			printed, exit := h.enter(new(transcript), "%s", strings.Replace(command, "FOLDER", h.folder(name), 1))
+			command = strings.Replace(command, "FOLDER", h.folder(name), 1)
+			printed, exit := h.enter(new(transcript), "%s", command)
+			if strings.Contains(printed, "no documents were restored") {
+				printed, exit = h.enter(new(transcript), "%s --shorten-expiry", command)
+			}
 			if h.saved[name].uuid == h.now[name].uuid {
 				require.Equal(h.t, exitComplete, exit)
 				h.noteRestored(name, emptied[name], printed)
@@ -275,7 +279,7 @@ func (h *history) loseStore() {
 		h.stopManager()
 	}
 	for _, name := range historyBuckets {
-		if strings.Contains(h.run("buckets adopt %s --standalone", name), "compaction") {
+		if strings.Contains(h.run("buckets adopt %s --standalone", name), "those of the store's backup") {
 			h.now[name].compaction = h.stored[name].compaction
 		}
 	}
