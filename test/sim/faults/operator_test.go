@@ -271,13 +271,11 @@ func (w *world) describe() string {
 
 // rebalance may discard diverged copies if they are in its way, as its error advises.
 func (w *world) rebalance(ctx context.Context, flags ...string) error {
-	var request rebalance.Request
+	request := rebalance.Request{AllowLoss: slices.Contains(flags, "--allow-loss")}
 	switch {
-	case len(flags) == 0:
+	case len(flags) == 0, flags[0] == "--allow-loss":
 	case flags[0] == "--rebuild-only":
 		request.RebuildOnly = true
-	case flags[0] == "--allow-loss":
-		request.AllowLoss = true
 	case flags[0] == "--keep":
 		request.Keep = strings.Split(flags[1], ",")
 	default:
