@@ -218,6 +218,22 @@ var stories = map[string]func(t *testing.T){
 		c.follow(text, advice.LostReturned())
 		c.requireDocuments()
 	},
+	"a node that was added back for lost vbuckets dies": func(t *testing.T) {
+		c := newFaultyCluster(t, 3, 3, 0)
+		require.NoError(t, c.nodes[2].Stop())
+		c.awaitOutput("shearpin status", "n2 is down")
+		c.require("shearpin failover n2 --allow-unsafe")
+		require.NoError(t, c.nodes[2].Restart())
+		c.awaitOutput("shearpin status", "Bring n2 back")
+		c.require("shearpin add-back n2")
+		c.nodes[2].Kill()
+		text := c.awaitOutput("shearpin status", "n2 is down")
+		c.require("! shearpin nodes remove n2")
+		c.follow(text, advice.ReturnedIsDown("n2"))
+		c.follow(c.awaitOutput("shearpin status", "lost"), advice.LostForGood())
+		c.require("shearpin buckets acknowledge-loss orders")
+		c.healthy()
+	},
 	"a full disk has no room for a handover": func(t *testing.T) {
 		c := newFaultyCluster(t, 3, 3, 1)
 		full, err := c.faults.Add(fault.Rule{Match: fault.Match{Node: "n1"}, Do: fault.FullDisk{}})

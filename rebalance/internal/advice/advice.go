@@ -189,6 +189,14 @@ func LostReturned() Advice {
 	return Advice{"Recover the lost vbuckets from the nodes that were added back", command("rebalance")}
 }
 
+// ReturnedIsDown replaces [LostReturned] if a node that was added back is down again.
+func ReturnedIsDown(node string) Advice {
+	return Advice{
+		"Start " + node + " again, because it may have the lost vbuckets. If it is gone for good, give its data up",
+		command("nodes remove --allow-loss", node),
+	}
+}
+
 // LostForGood is for a vbucket whose data cannot be on any node.
 func LostForGood() Advice {
 	return Advice{"Accept the loss, and recreate the lost vbuckets empty", command("rebalance", "--allow-loss")}

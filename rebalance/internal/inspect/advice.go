@@ -267,11 +267,11 @@ func adviceForMissingCopies(
 	short := false
 	room := false
 	lost := false
-	returned := false
+	var returned []string
 	for _, doc := range docs {
 		for _, chain := range doc.Map {
 			if chain.Active() == vbmap.Undefined {
-				lost, returned = true, returned || len(lists.Exclude(active, doc.Servers...)) > 0
+				lost, returned = true, lists.Union(returned, lists.Exclude(active, doc.Servers...))
 			}
 			if len(chain.Replicas()) < doc.Replicas {
 				short, room = true, room || len(active) > len(chain.Members())
@@ -282,8 +282,12 @@ func adviceForMissingCopies(
 	case len(ways) > 0:
 	case lost && len(failedOver) > 0:
 		ways = remedies(advice.Lost(failedOver[0]), advice.GiveUp())
-	case returned:
+	case len(returned) > 0:
 		ways = remedies(advice.LostReturned())
+		isDown := func(n cluster.NodeStatus) bool { return slices.Contains(returned, n.Node) && n.Gone() }
+		if i := slices.IndexFunc(statuses, isDown); i >= 0 {
+			ways = remedies(advice.ReturnedIsDown(statuses[i].Node))
+		}
 	case lost && !held:
 		ways = remedies(advice.LostForGood())
 	case held || !short:
