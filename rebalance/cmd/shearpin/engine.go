@@ -197,7 +197,9 @@ func (c *engineCommand) serve(file *config.Agent, s streams) (int, error) {
 	if err != nil {
 		return exitUsage, fmt.Errorf("%s: %w", c.Config, err)
 	}
-	status, isFirstProcess := exitComplete, os.Getpid() == 1
+	// The daemon inherits this. It has no handler for SIGHUP, so it would die without flushing.
+	signal.Ignore(syscall.SIGHUP)
+	status, isFirstProcess := exitComplete, os.Getpid() == 1 // PID 1 of a container
 	switch {
 	case engine.Command == daemon.Embedded:
 		collectGarbageOften()
@@ -205,9 +207,6 @@ func (c *engineCommand) serve(file *config.Agent, s streams) (int, error) {
 		defer done()
 		err = engine.RunEmbedded(ctx, file.Node, slog.New(slog.NewTextHandler(s.err, nil)))
 	case isFirstProcess:
-		// This process is PID 1 of a container. Ignore SIGHUP, which would otherwise end the
-		// process and with it the whole container.
-		signal.Ignore(syscall.SIGHUP)
 		status, err = engine.RunAsChild(context.Background(), s.signals, s.err)
 	default:
 		err = become(engine, s)
