@@ -284,8 +284,7 @@ func (p *stressProcess) note(entry any) {
 
 // checkStart checks how a start by p ended.
 func (p *stressProcess) checkStart(err error) {
-	var taken *actors.AlreadyStartedError
-	if errors.As(err, &taken) {
+	if taken, ok := errors.AsType[*actors.AlreadyStartedError](err); ok {
 		assert.NotNil(p.storm.t, taken.PID)
 	}
 	if err != nil {

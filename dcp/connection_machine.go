@@ -1102,8 +1102,7 @@ func roleOf(side relay.Side) string {
 // malformedError is the crash reason for a frame that could not be decoded.
 func malformedError(role string, f mcbp.Frame, refusal error) error {
 	e := &MalformedFrame{Role: role, Why: refusal.Error()}
-	var layout *mcbp.LayoutError
-	if errors.As(refusal, &layout) {
+	if layout, ok := errors.AsType[*mcbp.LayoutError](refusal); ok {
 		e.Why = fmt.Sprintf("%v: %s", f.Opcode(), layout.Why)
 	}
 	copy(e.Header[:], f)

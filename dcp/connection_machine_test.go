@@ -5,6 +5,7 @@ import (
 	"errors"
 	"io"
 	"maps"
+	"slices"
 	"testing"
 	"time"
 
@@ -106,8 +107,8 @@ func (s *script) frame(from relay.Side, p *mcbp.Packet) relay.Verdict {
 
 // last returns the newest frame with that opcode and vbucket that was sent to a side.
 func (s *script) last(to relay.Side, op mcbp.Opcode, vb uint16) mcbp.Frame {
-	for i := len(s.sent[to]) - 1; i >= 0; i-- {
-		if f := s.sent[to][i]; f.Opcode() == op && f.VBucket() == vb {
+	for _, f := range slices.Backward(s.sent[to]) {
+		if f.Opcode() == op && f.VBucket() == vb {
 			return f
 		}
 	}

@@ -986,8 +986,7 @@ func (m *managerMachine) handleTakeoverFailed(vb uint16, key replicationKey, err
 // refusedBeforehand reports whether a takeover's error shows that the takeover stream was never
 // opened. Such a takeover can't change the vbucket's state later, so it needs no cleanup.
 func refusedBeforehand(err error) bool {
-	var refused *StreamStatusError
-	if errors.As(err, &refused) {
+	if refused, ok := errors.AsType[*StreamStatusError](err); ok {
 		return refused.Op == mcbp.OpDCPAddStream || refused.Op == mcbp.OpDCPCloseStream
 	}
 	var rollback *RollbackRefused

@@ -225,8 +225,7 @@ func (c *Cluster) handleNodeChanged(change health.Change) {
 // handleAgentChanged is called when a node's agent was reached or lost, or has refused
 // this manager.
 func (c *Cluster) handleAgentChanged(peer remote.Peer) {
-	var replaced *ReplacedError
-	if errors.As(peer.Err, &replaced) {
+	if replaced, ok := errors.AsType[*ReplacedError](peer.Err); ok {
 		c.leadership.Lost(replaced)
 	}
 	if node, _ := c.members.Get(peer.Node); node.Agent == "" {

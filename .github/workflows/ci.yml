@@ -18,7 +18,7 @@ jobs:
     timeout-minutes: 120
     container:
       # .ci/run installs Debian packages as root, and test/hosts boots containers.
-      image: golang:1.26.8-bookworm
+      image: golang:1.27.5-bookworm
       options: --init --privileged
     steps:
       - uses: actions/checkout@v5.0.0

@@ -19,7 +19,7 @@ jobs:
         part: [samples, race, points, janitor, steps, explore, fuzz, actors, maps, sim, reconcile, command, demo, releases, nested, sdks, etcd, hosts]
     container:
       # test/hosts boots containers.
-      image: golang:1.26.8-bookworm
+      image: golang:1.27.5-bookworm
       options: --init --privileged
     steps:
       - uses: actions/checkout@v5.0.0
@@ -37,7 +37,7 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 30
     container:
-      image: golang:1.26.8-bookworm
+      image: golang:1.27.5-bookworm
     steps:
       - uses: actions/checkout@v5.0.0
         with:

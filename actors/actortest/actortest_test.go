@@ -3,6 +3,7 @@ package actortest_test
 import (
 	"context"
 	"errors"
+	"slices"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -87,8 +88,8 @@ func run(f func(t testing.TB)) bool {
 		defer func() { _ = recover() }()
 		f(r)
 	}()
-	for i := len(r.cleanups) - 1; i >= 0; i-- {
-		r.cleanups[i]()
+	for _, cleanup := range slices.Backward(r.cleanups) {
+		cleanup()
 	}
 	return r.failed
 }

@@ -10,6 +10,5 @@ import (
 // [synctest.Test], and panics anywhere else, so that no test waits in real time by mistake.
 func Elapse(d time.Duration) {
 	synctest.Wait()
-	<-time.After(d)
-	synctest.Wait()
+	synctest.Sleep(d)
 }

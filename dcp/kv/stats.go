@@ -459,18 +459,18 @@ func (c *Client) DCPTakeovers(ctx context.Context) (map[string][]uint16, error) 
 			return
 		}
 		stream, ok := strings.CutSuffix(key, "_flags")
-		at := strings.LastIndex(stream, ":stream_")
-		if !ok || at < 0 {
+		name, number, isStream := strings.CutLast(stream, ":stream_")
+		if !ok || !isStream {
 			return
 		}
-		vb, err := strconv.ParseUint(stream[at+len(":stream_"):], 10, 16)
+		vb, err := strconv.ParseUint(number, 10, 16)
 		flags, malformed := strconv.ParseUint(value, 10, 32)
 		switch {
 		case err != nil: // a statistic that we do not know
 		case malformed != nil:
 			unreadable = &ProtocolError{Answer: fmt.Sprintf("%s is %q", key, value), Why: "not a number"}
 		case uint32(flags)&mcbp.StreamFlagTakeover != 0:
-			takeovers[stream[:at]] = append(takeovers[stream[:at]], uint16(vb))
+			takeovers[name] = append(takeovers[name], uint16(vb))
 		}
 	})
 	maps.DeleteFunc(takeovers, func(name string, _ []uint16) bool { return !open[name] })

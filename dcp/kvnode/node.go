@@ -571,8 +571,7 @@ func (n *Node) findBuckets() (buckets map[string]*bucket, unreadable map[string]
 	for _, path := range files {
 		var b *bucket
 		b, err = n.findBucket(path)
-		var corrupt *CorruptError
-		if errors.As(err, &corrupt) {
+		if _, ok := errors.AsType[*CorruptError](err); ok {
 			n.log.Error("bucket_unreadable", "file", path, "err", err)
 			unreadable[path], err = err, nil
 		}

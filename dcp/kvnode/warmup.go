@@ -241,8 +241,7 @@ func (w *warmup) damage(err error) *damage {
 	if w.setAside == "" {
 		w.setAside = w.file.SetAsideAs()
 	}
-	var corrupt *CorruptError
-	if errors.As(err, &corrupt) {
+	if corrupt, ok := errors.AsType[*CorruptError](err); ok {
 		err = corrupt.Cause
 	}
 	return &damage{File: filepath.Base(w.setAside), Why: err.Error()}
@@ -253,8 +252,7 @@ func (w *warmup) damage(err error) *damage {
 func (b *bucket) openForWriting(w *warmup) error {
 	if w.setAside == "" {
 		err := w.file.Reopen(false)
-		var corrupt *CorruptError
-		if !errors.As(err, &corrupt) {
+		if _, ok := errors.AsType[*CorruptError](err); !ok {
 			for range 2 { // write twice, because bbolt falls back to the previous transaction if the newest meta page is damaged
 				if err == nil && w.clean {
 					err = b.flusher.retry(w.quit, func() error { return b.flusher.setClean(false) })

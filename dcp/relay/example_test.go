@@ -31,8 +31,7 @@ func Example() {
 	fmt.Println("the consumer has got a", received.Opcode())
 
 	check(producer.Close())
-	var failure *relay.Failure
-	if errors.As(<-ended, &failure) {
+	if failure, ok := errors.AsType[*relay.Failure](<-ended); ok {
 		fmt.Println("the relay has ended because of the", failure.Side)
 	}
 	// Output:

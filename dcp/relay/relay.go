@@ -147,8 +147,7 @@ func (r *Relay) Run(ctx context.Context) error {
 func (r *Relay) fail(err error) {
 	r.once.Do(func() {
 		r.err = err
-		var failure *Failure
-		if errors.As(err, &failure) {
+		if failure, ok := errors.AsType[*Failure](err); ok {
 			r.log.Info("relay_failed", "side", failure.Side.String(), "err", failure.Err)
 		} else {
 			r.log.Debug("relay_cancelled", "err", err)

@@ -18,10 +18,4 @@
 //
 // In real time, the nodes also accept TCP connections at their loopback addresses, so that SDKs
 // work. Partitions don't affect those connections.
-//
-// # The race detector
-//
-// Run tests in virtual time with "go test -race -cpu 1". With more processors, the race detector of
-// Go 1.26 can crash when two timers fire at once (go.dev/issue/78156). It still finds races on a
-// single processor.
 package rebalancetest

@@ -109,8 +109,7 @@ func TestAMalformedFrameCrashesOneConnection(t *testing.T) {
 			header := hex.EncodeToString(v.frame[:mcbp.HeaderLen])
 			var crash *dcp.CrashError
 			require.ErrorAs(t, err, &crash)
-			var malformed *dcp.MalformedFrame
-			if errors.As(err, &malformed) { // the consumer's process crashes with the machine's error
+			if malformed, ok := errors.AsType[*dcp.MalformedFrame](err); ok { // the consumer's process crashes with the machine's error
 				assert.Equal(t, v.role.String(), malformed.Role)
 				assert.Equal(t, dcp.RoleConsumer, crash.Role)
 			} else {

@@ -36,9 +36,8 @@ var installNodeSDK = sync.OnceValues(func() (string, error) {
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), 3*killTimeout)
 	defer cancel()
-	// The SDK's binary is a package of its own, so no installation script is needed. The lock file
-	// pins all versions, but lacks the binary for Windows, which `npm ci` would demand.
-	install := exec.CommandContext(ctx, "npm", "install", "--ignore-scripts", "--prefer-offline", "--no-audit", "--no-update-notifier")
+	// The SDK's binary is a package of its own, so no installation script is needed.
+	install := exec.CommandContext(ctx, "npm", "ci", "--ignore-scripts", "--prefer-offline", "--no-audit", "--no-update-notifier")
 	install.Dir = dir
 	if output, err := install.CombinedOutput(); err != nil {
 		return "", fmt.Errorf("npm install: %w: %s", err, output)

@@ -215,8 +215,7 @@ func parse(cmd *commandLine, args []string, s streams) (status int, done bool, e
 		return 0, false, fmt.Errorf("command line: %w", err)
 	}
 	parsed, err := parser.Parse(args)
-	var wrong *kong.ParseError
-	if errors.As(err, &wrong) {
+	if wrong, ok := errors.AsType[*kong.ParseError](err); ok {
 		parsed = wrong.Context
 		err = withoutGoTypes(withFlagHints(err, parsed))
 	}

@@ -131,9 +131,8 @@ func (c *waitCommand) poll(
 	ctx context.Context, api *client.Client, elapsed time.Duration,
 ) (status client.Status, missing []string, err error) {
 	if c.Healthy || c.Settled {
-		var unready *client.Problem
 		_, err := api.Ready(ctx)
-		if errors.As(err, &unready) {
+		if unready, ok := errors.AsType[*client.Problem](err); ok {
 			missing = append(missing, "the manager is not ready: "+unready.Text)
 		} else if err != nil {
 			return status, nil, err

@@ -117,8 +117,7 @@ func (p *Pool) StartWith(ctx context.Context, bucket, node string, s Settings) (
 	}
 	for {
 		_, err := supervisor.StartChild(ctx, p.System.Whereis(poolName), spec)
-		var already *supervisor.AlreadyStartedError
-		if errors.As(err, &already) {
+		if _, ok := errors.AsType[*supervisor.AlreadyStartedError](err); ok {
 			return true, nil
 		}
 		if errors.Is(err, supervisor.ErrAlreadyPresent) {

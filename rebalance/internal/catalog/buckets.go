@@ -87,8 +87,7 @@ func (b *Buckets) Changed(bucket string) { b.Publisher.Changed(bucket) }
 // PublishAndWait sends the map to all nodes, and waits until that is done.
 func (b *Buckets) PublishAndWait(ctx context.Context, bucket string) error {
 	err := b.Publisher.Publish(ctx, bucket)
-	var failed engineconn.Failed
-	if errors.As(err, &failed) {
+	if failed, ok := errors.AsType[engineconn.Failed](err); ok {
 		return engineconn.NodesError("publishing the map", failed)
 	}
 	return err

@@ -83,9 +83,8 @@ func (c *Comparer) awaitCatchUp(ctx context.Context, bucket string, vbs []uint16
 			return nil, nil, err
 		}
 		answers, err := c.Workers.Query(ctx, bucket, doc.Map.Nodes())
-		var failed *cluster.NodesError
 		poll := verify.Poll{Answers: answers, Failed: map[string]error{}}
-		if errors.As(err, &failed) {
+		if failed, ok := errors.AsType[*cluster.NodesError](err); ok {
 			for _, one := range failed.Failed {
 				poll.Failed[one.Node] = one.Err
 			}

@@ -276,8 +276,8 @@ func (f *facts) surveyed(n node, progress *stopProgress) error {
 // isOnMachineOf reports whether a member's engine or agent is on one of the hosts.
 func (f *facts) isOnMachineOf(name string, hosts ...string) bool {
 	isThere := func(addr string) bool {
-		port := strings.LastIndex(addr, ":")
-		return port > 0 && slices.Contains(hosts, strings.Trim(addr[:port], "[]"))
+		host, _, hasPort := strings.CutLast(addr, ":")
+		return hasPort && host != "" && slices.Contains(hosts, strings.Trim(host, "[]"))
 	}
 	return slices.ContainsFunc(f.Members, func(m cluster.Node) bool { return m.Name == name && (isThere(m.Addr) || isThere(m.Agent)) })
 }

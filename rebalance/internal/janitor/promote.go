@@ -119,15 +119,13 @@ func (j *Janitor) promote(ctx context.Context, bucket, node string, vbs ...uint1
 // candidates returns the nodes whose copies an operator may promote to active. The argument is the
 // reason why the janitor couldn't repair the vbucket by itself.
 func candidates(held error) (nodes []string) {
-	var orphaned *cluster.OrphanedData
-	if errors.As(held, &orphaned) {
+	if orphaned, ok := errors.AsType[*cluster.OrphanedData](held); ok {
 		return orphaned.Nodes
 	}
 	if half, ok := errors.AsType[*cluster.HalfBuilt](held); ok {
 		return half.Nodes
 	}
-	var conflict *cluster.Conflict
-	if errors.As(held, &conflict) {
+	if conflict, ok := errors.AsType[*cluster.Conflict](held); ok {
 		for _, c := range conflict.Copies {
 			nodes = append(nodes, c.Node)
 		}

@@ -319,8 +319,7 @@ func (s *Set) Answered(id int, value any, err error) []Effect {
 		s.handleReading(b, value, err)
 		return s.flush()
 	}
-	var partial *dcp.ApplyError
-	if errors.As(err, &partial) {
+	if partial, ok := errors.AsType[*dcp.ApplyError](err); ok {
 		// Start with the moves whose vbuckets the error names, because the first move to fail is
 		// reported as the cause.
 		for _, c := range b.calls {

@@ -128,8 +128,7 @@ func (n *NeededNodes) Explain(err error) (wait func(ctx context.Context) error, 
 // cause to the error. The second result is false if it is too early to tell, because the health
 // checks may not have noticed the node's failure yet.
 func (n *NeededNodes) explain(err error) (explained error, final bool) { //nolint:revive // the error is the result
-	var known *cluster.NodeDownError
-	if errors.As(err, &known) {
+	if _, ok := errors.AsType[*cluster.NodeDownError](err); ok {
 		return err, true
 	}
 	if full := n.ExplainFull(err); full != err { //nolint:errorlint // an annotated error is another value

@@ -176,8 +176,7 @@ func crashVerdict(moves *move.Mover, bucket string, servers []string, e dcp.Repl
 // crash can be attributed to one move, the error is reported as the failure of that move.
 func crashCause(moves *move.Mover, e dcp.ReplicationCrashed) error {
 	cause := e.Reason
-	var replication *dcp.ReplicationError
-	if !errors.As(cause, &replication) {
+	if _, ok := errors.AsType[*dcp.ReplicationError](cause); !ok {
 		cause = &dcp.ReplicationError{Producer: e.Producer, Consumer: e.Consumer, Conn: e.Conn, Err: cause}
 	}
 	named := e.VBs

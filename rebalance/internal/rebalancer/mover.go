@@ -301,8 +301,7 @@ func (m *Mover) perform(c *actors.Context, effects []move.MoverEffect) {
 		case move.Progress:
 			m.tracker.progress(c, e)
 		case move.Over:
-			var failed *cluster.MoveError
-			if errors.As(e.Err, &failed) {
+			if failed, ok := errors.AsType[*cluster.MoveError](e.Err); ok {
 				m.announce(c, failed.VB, failed)
 			}
 			m.Err = e.Err
@@ -320,8 +319,7 @@ func (m *Mover) logEnd() {
 }
 
 func (m *Mover) logFailure(err error) {
-	var failed *cluster.MoveError
-	if errors.As(err, &failed) {
+	if failed, ok := errors.AsType[*cluster.MoveError](err); ok {
 		m.log.Info("move_failed", "vb", failed.VB, "step", string(failed.Step), "err", err)
 	}
 }

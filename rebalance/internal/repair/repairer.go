@@ -330,8 +330,7 @@ func (r *run) prepare(ctx context.Context, servers []string) {
 	ready, failed := r.sendAll(ctx, r.Limits.Prepare, servers, "preparing", workercmd.Prepare{Epoch: r.token.Epoch})
 	r.ready, r.unfenced = ready, map[uint16][]string{}
 	for _, node := range slices.Sorted(maps.Keys(failed)) {
-		var takeovers *dcp.UnfencedError
-		if errors.As(failed[node], &takeovers) {
+		if takeovers, ok := errors.AsType[*dcp.UnfencedError](failed[node]); ok {
 			for _, vb := range takeovers.VBs {
 				r.unfenced[vb] = append(r.unfenced[vb], node)
 			}

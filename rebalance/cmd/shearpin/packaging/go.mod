@@ -1,11 +1,11 @@
 module github.com/shearpin/shearpin/rebalance/cmd/shearpin/packaging
 
-go 1.26.7
+go 1.27.0
 
 tool github.com/prometheus/prometheus/cmd/promtool
 
 require (
-	github.com/creack/pty v1.1.24
+	github.com/creack/pty v1.1.25
 	github.com/stretchr/testify v1.12.1
 )
 

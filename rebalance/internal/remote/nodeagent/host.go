@@ -165,9 +165,8 @@ func (h *Host) start(ctx context.Context) error {
 	if err := h.registerMetrics(ctx); err != nil {
 		return err
 	}
-	var failed *supervisor.StartError
 	h.root, err = h.system.Start(ctx, supervisor.New(h.tree()), actors.WithKind("supervisor"))
-	if errors.As(err, &failed) {
+	if failed, ok := errors.AsType[*supervisor.StartError](err); ok {
 		return failed.Err // users don't need to know which process failed
 	}
 	if err != nil {
