@@ -88,7 +88,7 @@ func TestInvalidRuleErrorNamesFieldAndValue(t *testing.T) {
 		`{"do": {"action": "slow-disk", "kinds": ["x"]}}`:             {"do.kinds", "x"},
 		`{"do": {"action": "duplicate", "copies": "two"}}`:            {"do.copies", "string"},
 		`{"match": {"opcodes": ["SET", "JUMP"]}, "do": {}}`:           {"match.opcodes[1]", "JUMP"},
-		`{"match": {"vbuckets": [70000]}, "do": {"action": "drop"}}`:  {"match.vbuckets", "70000"},
+		`{"match": {"vbuckets": [70000]}, "do": {"action": "drop"}}`:  {"match.vbuckets.0", "70000"},
 		`{"match": {"statuses": [1, "x"]}, "do": {"action": "drop"}}`: {"match.statuses[1]", "x"},
 		`{"match": {"direction": "up"}, "do": {"action": "drop"}}`:    {"match.direction", "up"},
 		`{"match": {"frames": "x"}, "do": {"action": "drop"}}`:        {"match.frames", "x"},

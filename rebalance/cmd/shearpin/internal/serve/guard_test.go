@@ -7,6 +7,7 @@ import (
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"github.com/stretchr/testify/assert"
 
@@ -23,6 +24,7 @@ func TestAStalledRequestBodyTimesOut(t *testing.T) {
 		status := webtest.Ask(t, web.NewServer(newGuard(nil, inside)),
 			"POST / HTTP/1.1\r\nHost: x\r\nContent-Type: application/json\r\nContent-Length: 20\r\n\r\n{")
 		assert.Equal(t, http.StatusBadRequest, status)
+		synctest.Sleep(time.Second) // net/http lingers before it closes a connection with an unread body
 	})
 }
 

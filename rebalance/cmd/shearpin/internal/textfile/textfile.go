@@ -88,8 +88,10 @@ func ParseJSON(text []byte, v any) error {
 	var kind *json.UnmarshalTypeError
 	switch {
 	case errors.As(err, &syntax):
-		at := min(max(int(syntax.Offset)-1, 0), len(text)) // Offset points just past the offending byte
-		if r, _ := utf8.DecodeRune(text[at:]); at < len(text) && r >= utf8.RuneSelf {
+		end := min(int(syntax.Offset), len(text)) // just past the offending character
+		r, size := utf8.DecodeLastRune(text[:end])
+		at := end - size
+		if size > 1 {
 			return errorAt(text, at, fmt.Sprintf("unexpected character %+q", r))
 		}
 		return errorAt(text, at, syntax.Error())
