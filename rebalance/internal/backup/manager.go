@@ -27,6 +27,7 @@ var (
 	errNoManager = errors.New("no manager takes the change")
 	// errManagerSilent means that the manager doesn't answer at the moment.
 	errManagerSilent = errors.New("the manager doesn't answer")
+	errMayNotChange  = errors.New("this user may not create or drop collections")
 )
 
 const (
@@ -77,6 +78,8 @@ func (b *bucket) askManager(ctx context.Context, m *route.Map, change collection
 		return nil
 	case answer.StatusCode == http.StatusBadRequest && reason != "":
 		return permanentError{refusalError{errors.New(reason)}}
+	case answer.StatusCode == http.StatusForbidden: // the manager has asked an engine, so bypassing it wouldn't help
+		return permanentError{refusalError{errMayNotChange}}
 	case answer.StatusCode == http.StatusServiceUnavailable:
 		return fmt.Errorf("the manager at %s can't change the collections now: %s", m.Manager, cmp.Or(reason, "see its log"))
 	}

@@ -99,7 +99,7 @@ func refusalIn(err error) error {
 	if refused, ok := errors.AsType[refusalError](err); ok {
 		return refused.error
 	} else if isForbidden(err) {
-		return errors.New("this user may not create or drop collections")
+		return errMayNotChange
 	}
 	return nil
 }
