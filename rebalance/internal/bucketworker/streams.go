@@ -82,7 +82,7 @@ func (w *worker) resume(ctx context.Context, r workercmd.OpenStreams, streams ma
 	waiting, cancel := context.WithCancel(ctx)
 	defer cancel()
 	unconnected := make(chan map[uint16]error, 1)
-	check := func() error { //nolint:unparam // task.Guard needs this signature
+	check := func() error {
 		if failed := w.unconnectedErrors(waiting, streams); len(failed) > 0 {
 			unconnected <- failed
 			cancel()

@@ -264,10 +264,13 @@ func (w *waiter) elect(ctx context.Context, profile Profile, unfit bool) (leader
 // campaign tries to make this manager the leader, by creating the leader key with a new lease. It
 // returns the key's value, which is another manager's if that manager was faster.
 func (w *waiter) campaign(ctx context.Context, key string) (leader string, err error) {
+	value, err := json.Marshal(leaderDocument{ID: rand.Text(), Name: w.Name, URL: w.URL})
+	if err != nil {
+		return "", err
+	}
 	sent := timing.BootTime()
 	err = w.timeouts.run(ctx, func(ctx context.Context) error {
 		id, err := w.calls.Grant(ctx, leaseTime)
-		value, _ := json.Marshal(leaderDocument{ID: rand.Text(), Name: w.Name, URL: w.URL}) // encoding strings can't fail
 		w.candidate = candidate{id: id, leader: string(value), sent: sent}
 		return err
 	})
