@@ -55,7 +55,7 @@ func orderKey(i int) string   { return fmt.Sprint("order-", i) }
 func sessionKey(i int) string { return fmt.Sprint("session-", i) }
 
 // startApplication returns once every document has been written. Half of the changes to sessions go
-// through privileged, whose login can use an engine even before its admission.
+// through privileged, whose login can open a bucket even before the engine's admission.
 func (pc *processCluster) startApplication(documents, privileged *gocb.Collection, keys int) *application {
 	a := &application{processCluster: pc, documents: documents, keys: keys, history: newHistory(), errors: map[string]int{}}
 	a.eachKey(func(i int) bool {
@@ -192,7 +192,10 @@ func (a *application) useSession(rng *rand.Rand, sessions *gocb.Collection) {
 	if errors.Is(err, gocb.ErrDocumentNotFound) {
 		_, err = sessions.Upsert(key, 1, &gocb.UpsertOptions{Expiry: expiry, Timeout: timeout})
 	}
-	_ = a.tolerate(err)
+	// Until its admission, an engine refuses every document to the manager's login.
+	if isPrivileged := sessions != a.documents; !isPrivileged || !errors.Is(err, gocb.ErrAuthenticationFailure) {
+		_ = a.tolerate(err)
+	}
 }
 
 func (a *application) resultOf(err error) result {

@@ -307,7 +307,7 @@ func (h *hosts) roles(t *testing.T) {
 		},
 	}
 	for role, allowed := range map[string]string{
-		"data_reader": "get", "data_writer": "set add delete", "data_dcp_reader": "get count stats stream",
+		"data_reader": "get", "data_writer": "set add delete", "data_dcp_reader": "get stats stream",
 		"bucket_full_access": "get set add delete count stats stream", "scope_admin": "scope",
 	} {
 		login := h.user("add", role, "--role", role+":orders")

@@ -205,7 +205,8 @@ func TestThePackagedManualHasNoDeadLinks(t *testing.T) {
 	require.NoError(t, err)
 	require.NotEmpty(t, pages)
 	for _, page := range pages {
-		for _, link := range regexp.MustCompile(`\]\(([^\s:#)]+)[#)]`).FindAllStringSubmatch(read(t, page), -1) {
+		prose := regexp.MustCompile("(?s)```.*?```").ReplaceAllString(read(t, page), "") // a call of a generic function looks like a link
+		for _, link := range regexp.MustCompile(`\]\(([^\s:#)]+)[#)]`).FindAllStringSubmatch(prose, -1) {
 			_, err := os.Stat(filepath.Join(dir, link[1]))
 			assert.NoError(t, err, filepath.Base(page))
 		}
