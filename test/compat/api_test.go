@@ -21,8 +21,8 @@ import (
 
 var released = flag.String("released", "", "add what is exported by the release in this folder to testdata/api.txt")
 
-// Every name that a release exported still exists, with the same type. A type may have moved, if
-// the old name is an alias of it.
+// Every name that a release exported still exists, with the same type, unless an upgrade step has
+// withdrawn it. A type may have moved, if the old name is an alias of it.
 func TestExportedNamesAreKept(t *testing.T) {
 	t.Parallel()
 	const file = "testdata/api.txt"
@@ -45,8 +45,7 @@ func TestExportedNamesAreKept(t *testing.T) {
 			missing = append(missing, line)
 		}
 	}
-	require.Empty(t, missing,
-		"keep the old name as a deprecated alias, put a new method on a new interface, give a changed function a new name")
+	require.Empty(t, missing, "keep these, or give the step in docs/upgrading.md and remove them from %s", file)
 }
 
 // listAPI returns a line for each exported name, field, method and constant of the public packages
