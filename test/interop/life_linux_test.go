@@ -6,6 +6,7 @@ import (
 	"flag"
 	"fmt"
 	"maps"
+	"net"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -232,6 +233,13 @@ func (l *life) replace() {
 	name := l.engines[old].name
 	l.begin(episode{kind: replacing, node: name})
 	l.engines[new].start()
+	l.eventually("the new engine listens", func() error { // or its agent would rightly warn that it doesn't
+		conn, err := (&net.Dialer{}).DialContext(l.t.Context(), "tcp", l.local[new])
+		if err != nil {
+			return err
+		}
+		return conn.Close()
+	})
 	l.agents[new].start()
 	l.runOn(new, "engine", "--wait")
 	l.runOn(0, "nodes", "add", l.engines[new].name+"="+hostAddress(new)+":"+l.port,

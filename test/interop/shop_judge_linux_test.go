@@ -224,7 +224,10 @@ func isTrueOf(n rebalance.NodeStatus, warning cluster.WarningKind) bool {
 }
 
 // damageWarnings are false even if they are about a node that is away.
-var damageWarnings = []string{"copies_differ", "copy_unreadable", "doubtful_copies_promoted", "rebalance_failed", "rebalance_stuck"}
+var damageWarnings = []string{
+	"copies_differ", "copy_unreadable", "doubtful_copies_promoted", "rebalance_failed", "rebalance_stuck",
+	"node_fenced", "node_not_fenced", "guardrail_set", "clock_wrong", "record_disputed",
+}
 
 // explains reports whether a warning is about the episode's node, or comes from its agent.
 func (e episode) explains(process, warning, line string) bool {
