@@ -217,7 +217,7 @@ func (r *Run) Wait(ctx context.Context) (*Report, error) {
 
 // Stop stops the rebalance and waits until it has ended. Moves that are already switching to their
 // new chain finish first. It is not an error if the rebalance has already ended; the report has the
-// outcome.
+// outcome. An origin attached to ctx with [WithOrigin] becomes the report's StoppedBy.
 func (r *Run) Stop(ctx context.Context) error { return r.start().Stop(ctx) }
 
 // Pause keeps the rebalance from starting more moves, in this bucket and the next ones. Moves in

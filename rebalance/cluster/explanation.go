@@ -46,7 +46,8 @@ type ExplainedCopy struct {
 	// State is active, replica, pending, dead or missing.
 	State string `json:"state,omitempty"`
 	// Seqno is the seqno of the newest change that the copy has received, and Persisted that of the
-	// newest change on disk. Behind is how many seqnos the copy lags behind the active.
+	// newest change on disk. Behind is how many seqnos the copy lags behind the active. If Error
+	// is set, none of the three is known, and all are 0.
 	Seqno     uint64 `json:"seqno"`
 	Persisted uint64 `json:"persisted"`
 	Behind    uint64 `json:"behind,omitempty"`

@@ -60,6 +60,9 @@ type Report struct {
 	// original rebalance.
 	Who    string `json:"who,omitempty"`
 	Reason string `json:"reason,omitempty"`
+	// StoppedBy says who first asked to stop the rebalance, and why. It is nil if the rebalance
+	// has ended for another cause, or if the request had no [Origin]. Since 1.4.
+	StoppedBy *Origin `json:"stopped_by,omitempty"`
 	// Message is the outcome in one sentence.
 	Message string `json:"completion_message"`
 	// MovesPlanned counts the vbuckets to be moved, and Moves the vbuckets that were moved.

@@ -170,7 +170,7 @@ func (f *vbucketFacts) explain() *cluster.Explanation {
 	active := f.copyOn(e.Chain.Active())
 	e.Served = active != nil && active.State == mcbp.VBucketActive.String()
 	for _, c := range f.copies {
-		if e.Served && c.Node != active.Node && active.Seqno > c.Seqno {
+		if e.Served && c.Error == "" && active.Seqno > c.Seqno {
 			c.Behind = active.Seqno - c.Seqno
 		}
 		if c.Role+c.Next != "" || copyExists(c) || (slices.Contains(f.failedOver, c.Node) && c.Error != "") {

@@ -186,3 +186,10 @@ func TestExplainFindsEachProblemOfAVBucketAndItsRemedy(t *testing.T) {
 		})
 	}
 }
+
+func TestOnlyACopyThatAnswersIsBehind(t *testing.T) {
+	f := factsOf()
+	assert.EqualValues(t, 3, f.explain().Copies[1].Behind)
+	f.copies[1] = cluster.ExplainedCopy{Node: "n 1", Error: "refused"}
+	assert.Zero(t, f.explain().Copies[1].Behind)
+}

@@ -107,6 +107,9 @@ func (o *orchestrator) removeNodes(ctx context.Context, order rebalancer.Order) 
 // otherwise resume it.
 func (o *orchestrator) finish(c *actors.Context, report cluster.Report) {
 	report.RetryOf = o.run.retryOf
+	if report.Outcome == cluster.Stopped {
+		report.StoppedBy = o.run.stoppedBy
+	}
 	if report.Outcome == cluster.Stopped && o.run.stopped != nil {
 		report.Err = o.run.stopped
 		progress.FinishReport(&report)

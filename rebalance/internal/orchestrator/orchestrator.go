@@ -245,6 +245,9 @@ func (o *orchestrator) recordControl(c *actors.Context, from actors.From, m cont
 
 func (o *orchestrator) control(c *actors.Context, from actors.From, m controlCall) {
 	if m.command == nil {
+		if o.machine.isMoving() && o.run.id == m.run {
+			o.run.stoppedBy = m.stoppedBy
+		}
 		o.perform(c, o.machine.stop(o.callers.add(from), m.run))
 	} else {
 		o.perform(c, o.machine.control(o.callers.add(from), m.run, m.command))

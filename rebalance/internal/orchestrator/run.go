@@ -105,7 +105,11 @@ func (r *Run) Stop(ctx context.Context) error {
 	if r.state.View().Report != nil {
 		return nil
 	}
-	if _, err := r.orchestrator.Call(ctx, controlCall{run: r.id}); err != nil {
+	call := controlCall{run: r.id}
+	if origin := cluster.OriginOf(ctx, "", ""); origin != (cluster.Origin{}) {
+		call.stoppedBy = &origin
+	}
+	if _, err := r.orchestrator.Call(ctx, call); err != nil {
 		return r.parts.ClosedError(err)
 	}
 	_, err := r.Wait(ctx)
@@ -127,6 +131,8 @@ func (r *Run) Steer(ctx context.Context, command rebalancer.Command) error {
 type controlCall struct {
 	run     string
 	command rebalancer.Command
+	// stoppedBy is the origin of a stop, if it has one.
+	stoppedBy *cluster.Origin
 }
 
 // controlResult returns the error from the rebalancer's response to a command. If the rebalancer
@@ -150,6 +156,8 @@ type runningRebalance struct {
 	// stopped is the reason why the manager itself has stopped the rebalance. It is nil if the
 	// rebalance wasn't stopped, or if a caller stopped it with [Run.Stop].
 	stopped error
+	// stoppedBy is as in [cluster.Report].
+	stoppedBy *cluster.Origin
 	// report is the report of a graceful failover's rebalance, kept while its nodes are being
 	// failed over.
 	report cluster.Report

@@ -170,5 +170,8 @@ func (c *Console) Report(r *rebalance.Report) {
 	for _, cause := range Because(r.Cause) {
 		fmt.Fprintf(&b, "  %s\n", cause)
 	}
+	if by := r.StoppedBy; by != nil {
+		fmt.Fprintf(&b, "  stopped by %s\n", whoAndWhy(by.Who, by.Reason))
+	}
 	c.write(b.String())
 }

@@ -54,8 +54,10 @@ func (c *Console) printFiles(b rebalance.BucketPlan) {
 }
 
 // askedFor says who requested a rebalance, and why.
-func askedFor(who, reason string) string {
-	text := "asked for by " + quoteIfNeeded(orDash(who))
+func askedFor(who, reason string) string { return "asked for by " + whoAndWhy(who, reason) }
+
+func whoAndWhy(who, reason string) string {
+	text := quoteIfNeeded(orDash(who))
 	if reason != "" {
 		text += ": " + quoteIfNeeded(reason)
 	}

@@ -24,9 +24,13 @@ type sentence struct {
 	At    time.Time `json:"at"`
 	Text  string    `json:"text"`
 	Cause []string  `json:"cause,omitempty"`
-	// More counts the later events of the same type that were merged into this sentence.
-	More int `json:"more,omitempty"`
+	// More counts the later events that were merged into this sentence, and Last is the time of the
+	// latest event.
+	More int       `json:"more,omitempty"`
+	Last time.Time `json:"last"`
 	kind string
+	// repeats is as in [isRepetitive].
+	repeats bool
 }
 
 const shownEvents = 100
@@ -38,30 +42,51 @@ func (n *notableEvents) add(events []cluster.LoggedEvent) []sentence {
 		n.last = e.Seq
 		routine := (e.HasVB && len(e.Cause) == 0 && !strings.HasPrefix(e.Type, "dcpStream")) || e.Type == "dcpReplicatorStart"
 		if !routine && !n.fold(e) {
-			n.events = append(n.events, sentence{At: e.At, Text: sentenceOf(e), Cause: e.Cause, kind: e.Type})
+			n.events = append(n.events, sentence{
+				At: e.At, Last: e.At, Text: sentenceOf(e), Cause: e.Cause, kind: e.Type, repeats: isRepetitive(e),
+			})
 		}
 	}
 	n.events = append([]sentence{}, tail(n.events, shownEvents)...)
 	return slices.Clone(n.events)
 }
 
-// fold keeps replication events from flooding the page, since one dead node causes hundreds of
-// them. If a recent entry has the same event type, fold just increments that entry's counter, and
-// returns true.
+// isRepetitive reports whether an event is of a kind that recurs for as long as a node is dead.
+// Those are the events of replications, and the runs of a janitor that can repair nothing.
+func isRepetitive(e cluster.LoggedEvent) bool {
+	return strings.HasPrefix(e.Type, "dcp") || (e.Type == "janitorRun" && e.Count == 0 && len(e.Cause) > 0)
+}
+
+// fold keeps repetitive events from burying their cause. If an entry already says the same as e,
+// and only repetitive events have followed it, fold counts e in that entry and returns true.
 func (n *notableEvents) fold(e cluster.LoggedEvent) bool {
-	if !strings.HasPrefix(e.Type, "dcp") {
+	if !isRepetitive(e) {
 		return false
 	}
 	for i, before := range slices.Backward(n.events) {
-		if !strings.HasPrefix(before.kind, "dcp") || e.At.Sub(before.At) > time.Minute {
+		if !before.repeats {
 			break
 		}
-		if before.kind == e.Type && (len(before.Cause) > 0) == (len(e.Cause) > 0) {
+		if before.covers(e) {
 			n.events[i].More++
+			n.events[i].Last = e.At
 			return true
 		}
 	}
 	return false
+}
+
+// covers reports whether s can stand for the repetitive event e too. The janitor must have met the
+// same problem. Each replication has a cause of its own, so it is enough that their events follow
+// each other closely.
+func (s sentence) covers(e cluster.LoggedEvent) bool {
+	if s.kind != e.Type {
+		return false
+	}
+	if e.Type == "janitorRun" {
+		return slices.Equal(s.Cause, e.Cause)
+	}
+	return (len(s.Cause) > 0) == (len(e.Cause) > 0) && e.At.Sub(s.Last) <= time.Minute
 }
 
 // sentences maps each event type to a template. A part in brackets is omitted if its

@@ -2,12 +2,10 @@ package page
 
 import (
 	"cmp"
-	"errors"
 	"slices"
 	"sync"
 	"time"
 
-	"github.com/shearpin/shearpin/dcp"
 	"github.com/shearpin/shearpin/rebalance/cluster"
 )
 
@@ -22,7 +20,9 @@ type Recent struct {
 	// The field over is true once the rebalance has ended. The moves of a failed rebalance may
 	// still send events after that, and those events must not add new moves to the list.
 	over    bool
-	crashes []dcp.ReplicationCrashed
+	crashes []*heardCrash
+	// failure is the last rebalance's failure, as long as no crash has been found to explain it.
+	failure *failedRebalance
 }
 
 // How many running moves, finished moves and crashes the page shows.
@@ -72,7 +72,8 @@ func (r *Recent) RecordEvent(event cluster.Event) {
 		for vb := range r.moving {
 			r.end(vb, e.Report.Ended, true)
 		}
-		r.over = true
+		r.over, r.failure = true, failureOf(e.Report)
+		r.blame()
 	}
 }
 
@@ -98,15 +99,6 @@ func (r *Recent) end(vb vbucket, at time.Time, unfinished bool) {
 		m.Ended, m.Unfinished = milliseconds(at), unfinished
 		delete(r.moving, vb)
 		r.moved = tail(append(r.moved, m), shownMoved)
-	}
-}
-
-// RecordReplication records an event of a replication.
-func (r *Recent) RecordReplication(event dcp.Event) {
-	if crash, ok := event.(dcp.ReplicationCrashed); ok {
-		r.mu.Lock()
-		defer r.mu.Unlock()
-		r.crashes = tail(append(r.crashes, crash), shownCrashes)
 	}
 }
 
@@ -140,34 +132,4 @@ func (r *Recent) timeline(now time.Time) timeline {
 	t.Moves = append(t.Moves, moving[:len(moving)-t.More]...)
 	slices.SortFunc(t.Moves, inOrder)
 	return t
-}
-
-// crash describes a crash of a replication's connections.
-type crash struct {
-	At       time.Time `json:"at"`
-	Bucket   string    `json:"bucket"`
-	Producer string    `json:"producer"`
-	Consumer string    `json:"consumer"`
-	Cause    []string  `json:"cause"`
-	Flight   []string  `json:"flight"`
-}
-
-// lastCrashes returns the recent crashes, newest first.
-func (r *Recent) lastCrashes() []crash {
-	r.mu.Lock()
-	events := slices.Clone(r.crashes)
-	r.mu.Unlock()
-	all := []crash{}
-	for _, e := range slices.Backward(events) {
-		c := crash{
-			At: e.At, Bucket: e.Bucket, Producer: e.Producer, Consumer: e.Consumer, Cause: cluster.Causes(e.Reason), Flight: []string{},
-		}
-		if recorded := (*dcp.CrashError)(nil); errors.As(e.Reason, &recorded) {
-			for _, event := range recorded.Flight {
-				c.Flight = append(c.Flight, event.String())
-			}
-		}
-		all = append(all, c)
-	}
-	return all
 }

@@ -32,6 +32,11 @@ async function send(method, path, signal) {
 
 export const request = async (method, path) => (await send(method, path, AbortSignal.timeout(requestLimit))).json();
 
+// read asks for something that the manager answers quickly, and gives up when stop is aborted.
+export const read = async (path, stop) => (await send("GET", path, AbortSignal.any([stop, AbortSignal.timeout(silenceLimit)]))).json();
+
+export const pause = (ms) => new Promise((resolve) => setTimeout(resolve, ms));
+
 // listen calls hear with the name and data of each event, and alive for every sign of life. It only ends by throwing why.
 export async function listen(stop, hear, alive) {
   const own = new AbortController();

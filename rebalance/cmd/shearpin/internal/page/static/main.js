@@ -1,6 +1,6 @@
 // Keeps the page connected, and hands each event to the sections that show it.
 
-import { Refusal, answers, linkTo, listen, token } from "./api.js";
+import { Refusal, answers, linkTo, listen, pause, token } from "./api.js";
 import { $, h, name, show } from "./dom.js";
 import { time } from "./format.js";
 import { showEvents } from "./events.js";
@@ -51,10 +51,18 @@ let connection = new AbortController();
 // warn says that the page is not up to date, or with nothing that it is. Old figures must never look like current ones.
 function warn(text, link) {
   $("connection").hidden = !text;
+  $("connection").className = "critical";
   show($("connection"), text, text && shown && ` The data shown is from ${time(shown)}.`,
     link && [" ", h("a", { href: link }, "Go to the leader")]);
   document.body.classList.toggle("stale", Boolean(text));
   if (text) document.title = "No connection · Shearpin";
+}
+
+// awaitData is like warn, for the time in which a new connection has neither brought data nor failed.
+function awaitData() {
+  warn("Waiting for the manager.");
+  $("connection").className = "note";
+  document.title = "Shearpin";
 }
 
 // enter shows the cluster, or the form that asks for a token.
@@ -78,6 +86,7 @@ function askForToken() {
 // connect replaces the connection. A hidden tab has none: browsers allow only six to one address.
 async function connect() {
   connection.abort();
+  awaitData();
   const { signal } = (connection = new AbortController());
   const alive = () => shown && $("connection").hidden && (shown = new Date());
   for (let failures = 0; !signal.aborted && !document.hidden; failures++) {
@@ -95,7 +104,7 @@ async function connect() {
         for (const standby of standbys) if (await answers(standby)) return location.replace(linkTo(standby, true));
       }
     }
-    await new Promise((resolve) => setTimeout(resolve, failures && retryPause));
+    await pause(failures && retryPause);
   }
 }
 
@@ -128,10 +137,7 @@ document.addEventListener("click", ({ target }) => {
     location.reload(); // so that nothing of the cluster stays in the page
   }
 });
-document.addEventListener("visibilitychange", () => {
-  if (document.hidden) document.title = "Shearpin"; // "All is well" might not stay true
-  if ($("sign-in").hidden) connect();
-});
+document.addEventListener("visibilitychange", () => $("sign-in").hidden && connect());
 addEventListener("hashchange", () => takeToken() && connect());
 takeToken();
 connect();

@@ -17,10 +17,12 @@ export function showCrashes(latest) {
     crashes.length ? h("ul.crashes", crashes.map(crash)) : h("p.muted", "No connection has crashed since this manager started."));
 }
 
-function crash({ at, bucket, producer, consumer, cause, flight }, i) {
+function crash({ at, bucket, producer, consumer, cause, flight, restarted, aborted }, i) {
   const key = JSON.stringify([at, bucket, producer, consumer]);
   const [open, whole] = [crashFolds.isOpen(key, i === 0), crashFolds.isOpen(`${key} flight`, false)];
   return h("li", crashFolds.button(key, open, `${time(at)} replication of `, name(bucket), ", ", name(producer), " → ", name(consumer)),
+    h("p.exit", restarted ? `The connection was restarted at ${time(restarted)}.` : "The connection has not been restarted.",
+      aborted && [" The crash aborted rebalance ", h("code", aborted), "."]),
     open && h("div", causes(cause),
       flight.length > 0 && [
         h("p.muted", "Flight recorder: the last frames before the crash. ",

@@ -42,7 +42,7 @@ function running({ state, progress: p, origin }) {
     p.rate.bytes_per_second >= 1 && `${size(p.rate.bytes_per_second)}/s`,
     p.throttle?.bytes_per_second > 0 && `throttled to ${size(p.throttle.bytes_per_second)}/s`,
     p.throttle?.moves_per_node > 0 && `at most ${count(p.throttle.moves_per_node, "move")} per node`,
-    askedFor(origin),
+    by("asked for", origin),
   ];
   return [
     h("p.lead", h("b", `${Math.floor(100 * p.fraction)} %`), ` ${state}`, state === "rebalancing" && `, ${left}`),
@@ -51,12 +51,13 @@ function running({ state, progress: p, origin }) {
   ];
 }
 
-const askedFor = (origin) => origin?.who && ["asked for by ", name(origin.who), origin.reason && [": ", name(origin.reason)]];
+const by = (verb, origin) => origin?.who && [`${verb} by `, name(origin.who), origin.reason && [": ", name(origin.reason)]];
 
 const ended = (report) => [
   h("p.lead", "Last rebalance: ", h(["failed", "interrupted"].includes(report.outcome) ? "b.bad" : "b", report.outcome), ` at ${time(report.ended)}`),
-  h("ul.facts", [`${number(report.moves)} of ${count(report.moves_planned, "move")}`, duration(1000 * report.took_s), askedFor(report)]
-    .filter(Boolean).map((fact) => h("li", fact))),
+  h("ul.facts", [`${number(report.moves)} of ${count(report.moves_planned, "move")}`, duration(1000 * report.took_s),
+    by("asked for", report), by("stopped", report.stopped_by), ["ID ", h("code", report.id)],
+  ].filter(Boolean).map((fact) => h("li", fact))),
   causes(report.cause),
 ];
 
@@ -101,9 +102,10 @@ export function showTimeline({ moves, until, more }) {
 
 // steer names the rebalance that the reader was looking at: by now another one may run.
 async function steer(id, how, reason = "") {
-  show($("steered"));
-  await request("POST", `rebalances/${encodeURIComponent(id)}/${how}?reason=${encodeURIComponent(reason)}`)
-    .catch((error) => show($("steered"), h("span.bad", `Could not ${how} the rebalance: ${error.message}`)));
+  show($("steered"), `Waiting for the manager to ${how} the rebalance…`);
+  const failure = await request("POST", `rebalances/${encodeURIComponent(id)}/${how}?reason=${encodeURIComponent(reason)}`)
+    .then(() => null, (error) => h("span.bad", `Could not ${how} the rebalance: ${error.message}`));
+  show($("steered"), failure);
 }
 
 $("pause").addEventListener("click", () => steer(status.rebalance_id, status.state === "paused" ? "resume" : "pause"));

@@ -1,18 +1,19 @@
 // The heat map: a row for each node, and a column for as few vbuckets as the screen allows.
 
-import { request } from "./api.js";
+import { pause, read } from "./api.js";
 import { $, h, name, remedies, show } from "./dom.js";
 import { count, number } from "./format.js";
 
 const narrowestColumn = 3; // pixels
+const explainInterval = 2000;
 const cells = $("heat-cells");
 const canvas = cells.querySelector("canvas");
 
 const grids = new Map();
 let status = null;
-// vb is the chosen vbucket. asked counts explanations, so that a late one does not replace a newer one.
+// vb is the chosen vbucket. explaining ends the updates of its explanation, and is null until the reader has asked for one.
 let vb = 0;
-let asked = 0;
+let explaining = null;
 
 export function showMap(grid) {
   grids.set(grid.bucket, grid);
@@ -26,7 +27,8 @@ export function showBuckets(latest) {
   const before = $("bucket").value;
   show($("bucket"), names.map((bucket) => h("option", { value: bucket }, bucket)));
   $("bucket").value = names.includes(before) ? before : status.progress?.bucket ?? names[0] ?? "";
-  draw();
+  if ($("bucket").value === before) draw();
+  else choose(vb);
 }
 
 function draw() {
@@ -103,18 +105,35 @@ function choose(next) {
   vb = next;
   draw();
   $("vb").value = vb;
+  if (explaining) explain();
 }
 
+function chooseAndExplain(next) {
+  explaining ??= new AbortController();
+  choose(next);
+}
+
+// explain keeps the explanation of the chosen vbucket current, until another one is chosen. It only asks while the box is visible.
 async function explain() {
-  const mine = ++asked;
-  show($("explanation"), h("p.muted", `Asking the nodes about vb ${vb}…`));
-  const view = await request("GET", `buckets/${encodeURIComponent($("bucket").value)}/explain?vb=${vb}`)
-    .then(explanation, (error) => h("p.bad", error.message));
-  if (mine === asked) show($("explanation"), view);
+  explaining?.abort();
+  const { signal } = (explaining = new AbortController());
+  const [bucket, box] = [$("bucket").value, $("explanation")];
+  const path = `buckets/${encodeURIComponent(bucket)}/explain?vb=${vb}`;
+  const waiting = () => heading(`Asking the nodes about vb ${vb} of ${bucket}…`);
+  const failure = (error) => [heading(`The state of vb ${vb} of ${bucket} is unknown`), h("p.bad", error.message)];
+  show(box, waiting());
+  while (!signal.aborted) {
+    const view = !document.hidden && cells.checkVisibility() ? await read(path, signal).then(explanation, failure) : waiting();
+    if (!signal.aborted) show(box, view);
+    await pause(explainInterval);
+  }
 }
 
-const explanation = ({ vb, served, copies, findings }) => [
-  h("h3", `Clients ${served ? "can" : "cannot"} use vb ${vb}`),
+// Screen readers announce only the heading, because the seqnos below it change all the time.
+const heading = (text) => h("h3", { "aria-live": "polite" }, text);
+
+const explanation = ({ bucket, vb, served, copies, findings }) => [
+  heading(`Clients ${served ? "can" : "cannot"} use vb ${vb} of ${bucket}`),
   h("ul.copies", (copies ?? []).map(({ node, role, state, seqno, behind, error }) =>
     h("li", name(node), ` (${role || "not in its chain"}): `, error ?? `${state}, at seqno ${seqno}`, behind > 0 && `, ${number(behind)} behind`))),
   findings.map((finding) => [h("p", finding.text), remedies(finding.remedies)]),
@@ -122,8 +141,7 @@ const explanation = ({ vb, served, copies, findings }) => [
 
 cells.addEventListener("click", (event) => {
   const { left, width } = cells.getBoundingClientRect();
-  choose(Math.floor(((event.clientX - left) / width) * (Number($("vb").max) + 1)));
-  explain();
+  chooseAndExplain(Math.floor(((event.clientX - left) / width) * (Number($("vb").max) + 1)));
 });
 cells.addEventListener("keydown", (event) => {
   const next = { ArrowLeft: vb - 1, ArrowDown: vb - 1, ArrowRight: vb + 1, ArrowUp: vb + 1, PageDown: vb - 64, PageUp: vb + 64, Home: 0, End: Infinity };
@@ -134,19 +152,14 @@ cells.addEventListener("keydown", (event) => {
 });
 $("explain").addEventListener("submit", (event) => {
   event.preventDefault();
-  choose($("vb").valueAsNumber);
-  explain();
+  chooseAndExplain($("vb").valueAsNumber);
 });
+$("vb").addEventListener("change", () => $("vb").validity.valid && choose($("vb").valueAsNumber));
 $("findings").addEventListener("click", ({ target }) => {
   if (!target.matches("[data-vb]")) return;
   $("bucket").value = target.dataset.bucket;
-  choose(Number(target.dataset.vb));
-  explain();
+  chooseAndExplain(Number(target.dataset.vb));
 });
-$("bucket").addEventListener("change", () => {
-  asked++;
-  show($("explanation"));
-  draw();
-});
+$("bucket").addEventListener("change", () => choose(vb));
 addEventListener("resize", draw);
 matchMedia("(prefers-color-scheme: dark)").addEventListener("change", draw);
