@@ -81,10 +81,6 @@ type Cluster struct {
 	// actorSystem is the Proto.Actor system that is shared with the embedding program. It is nil
 	// until that program sets [Config].ActorSystem or calls [Cluster.ActorSystem].
 	actorSystem atomic.Pointer[actor.ActorSystem]
-	// rollbackWarning is the text that [Cluster.RollbackWarning] returns. It is set when this
-	// manager upgrades the store to a schema version that some older release can't open, and is nil
-	// until then.
-	rollbackWarning atomic.Pointer[string]
 
 	// events is the internal bus on which the cluster's components publish. A copy of each event is
 	// forwarded to the subscribers bus, which the embedding program and the event log read.
@@ -184,9 +180,6 @@ func openCluster(ctx context.Context, config Config, sources *tlsSources) (*Clus
 	c.nodes.Warmups.Total, c.janitor.TotalSave = given.Ready > 0, given.Apply > 0
 	c.owner, c.sources, c.janitor.DivergedFolder = &owner, sources, folder
 	c.own, c.leadership.Volatile = own, isVolatile
-	if err := c.watchFormat(ctx); err != nil {
-		return nil, errors.Join(err, c.system.Close(ctx), c.closeStore())
-	}
 	port := &clientPort{c.config, c.buckets, c.publisher, c.nodes, c.users, c.control}
 	if c.management, err = port.open(ctx); err != nil {
 		return nil, errors.Join(err, c.system.Close(ctx), c.closeStore())

@@ -32,16 +32,10 @@ import (
 // manager that had no store. If those files lack the active copy of a vbucket, the error is
 // [ErrLossNotAllowed]. Add all nodes that held the bucket, and then create it.
 //
-// An ephemeral or Magma bucket is refused while a standby manager runs a release that is too old
-// for such buckets, because that standby could no longer open the store.
-//
 // Once the bucket exists, [Cluster.BucketLimits] lists the restrictions that follow from its
 // settings.
 func (c *Cluster) CreateBucket(ctx context.Context, config BucketConfig) error {
 	return c.do(ctx, func(ctx context.Context) error {
-		if err := c.checkStandbys(ctx, config); err != nil {
-			return err
-		}
 		return orchestrator.RetryWhileMembersChange(ctx, func(ctx context.Context) error {
 			return c.control.CreateBucket(ctx, deep.Copy(config))
 		})
@@ -68,9 +62,8 @@ func (c *Cluster) EditBucket(ctx context.Context, bucket string, edit BucketEdit
 }
 
 // CheckBucketEdit is a dry run of [Cluster.EditBucket]: it validates the edit, and changes nothing.
-// In the result, [BucketChange].Limits warns if the edit would make writes fail, make documents
-// expire, or make the store unreadable to older releases. CheckBucketEdit doesn't check whether the
-// bucket's nodes could accept the edit right now.
+// In the result, [BucketChange].Limits warns if the edit would make writes fail, or make documents
+// expire. CheckBucketEdit doesn't check whether the bucket's nodes could accept the edit right now.
 func (c *Cluster) CheckBucketEdit(ctx context.Context, bucket string, edit BucketEdit) (BucketChange, error) {
 	return ask(ctx, c, func(ctx context.Context) (BucketChange, error) {
 		return c.control.CheckBucketEdit(ctx, bucket, deep.Copy(edit))

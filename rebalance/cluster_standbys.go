@@ -2,22 +2,18 @@ package rebalance
 
 import (
 	"context"
-	"errors"
-	"fmt"
 	"slices"
 
 	"github.com/shearpin/shearpin/actors/task"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
 	"github.com/shearpin/shearpin/rebalance/internal/healing"
 	"github.com/shearpin/shearpin/rebalance/internal/nodes"
-	"github.com/shearpin/shearpin/rebalance/internal/settings"
 	"github.com/shearpin/shearpin/rebalance/internal/util/timing"
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
 // This file contains what the leading manager does to make sure that a standby manager can take
 // over. It keeps track of the standbys, and gives up its lease when it can no longer do its work.
-// It also refuses to create buckets that a standby running an older release couldn't handle.
 
 // watchOwnWork runs a watchdog that stops this manager and releases its lease if it can't do its
 // work as the leader.
@@ -95,47 +91,4 @@ func (c *Cluster) managerProblems(ctx context.Context) ([]healing.ManagerProblem
 		}
 	}
 	return m.Problems(), err
-}
-
-// standbys lists the standby managers. It returns nil unless several managers share the store. If
-// the store knows how many managers there should be, the list is padded with a zero-valued entry
-// for each manager that isn't running.
-func (c *Cluster) standbys(ctx context.Context) ([]store.Standby, error) {
-	shared, ok := c.store.Unwrap().(store.Shared)
-	if !ok {
-		return nil, nil
-	}
-	standbys, err := c.listStandbys(ctx, shared)
-	if counted, ok := shared.(interface{ Managers() int }); ok {
-		standbys = append(standbys, make([]store.Standby, max(0, counted.Managers()-1-len(standbys)))...)
-	}
-	return standbys, err
-}
-
-// checkStandbys returns an error if a standby manager is too old to support a new bucket's kind or
-// storage backend. With such a bucket in the store, that standby could no longer open the store,
-// and so could not take over.
-func (c *Cluster) checkStandbys(ctx context.Context, bucket BucketConfig) error {
-	needs := settings.Backend(bucket)
-	if settings.Merge(bucket, bucket).Kind == Ephemeral {
-		needs = string(Ephemeral)
-	}
-	shared, ok := c.store.Unwrap().(store.Shared)
-	if !ok || needs == "" {
-		return nil
-	}
-	if _, err := c.buckets.Look(ctx, bucket.Name); !errors.Is(err, store.ErrNotFound) {
-		return err
-	}
-	standbys, err := c.listStandbys(ctx, shared)
-	if err != nil {
-		return fmt.Errorf("listing the standbys: %w", err)
-	}
-	for _, s := range standbys {
-		if !s.BucketKinds {
-			return fmt.Errorf("%w: bucket %q can't be %s until Shearpin is upgraded on the standby %s",
-				ErrInvalidSetting, bucket.Name, needs, s.Name)
-		}
-	}
-	return nil
 }

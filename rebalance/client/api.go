@@ -17,11 +17,6 @@ const ReasonKey = "reason"
 // IncompleteHeader marks an incomplete response. Its value is the reason, as a quoted ASCII string.
 const IncompleteHeader = "Shearpin-Incomplete"
 
-// WarningHeader is a response header that warns that older releases can no longer open the
-// manager's store, because the store was upgraded to a newer format during the request. It can be
-// set even if the request has failed. Its value is the warning, as a sentence in ASCII.
-const WarningHeader = "Shearpin-Warning"
-
 // Current can be used in place of an ID to refer to the running rebalance.
 const Current = "current"
 

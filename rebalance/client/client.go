@@ -31,8 +31,6 @@ type Client struct {
 	// reason says why changes are being made: see [Client.WithReason]. Unless it is empty, it is
 	// sent with every request.
 	reason string
-	// warn is the callback that was passed to [Client.WithWarnings], or nil.
-	warn func(warning string)
 }
 
 // manager has the address, token and HTTP client for one of the managers that a [Client] may talk
@@ -127,14 +125,6 @@ func newClient(base, where, token string, dial func(ctx context.Context, network
 func (c *Client) WithReason(reason string) *Client {
 	with := *c
 	with.reason = reason
-	return &with
-}
-
-// WithWarnings returns a client that shares c's connections, and calls warn for each response with
-// a [WarningHeader]. If warn is nil, warnings are ignored, as they are by default.
-func (c *Client) WithWarnings(warn func(warning string)) *Client {
-	with := *c
-	with.warn = warn
 	return &with
 }
 
@@ -274,9 +264,6 @@ func (c *Client) ask(ctx context.Context, m manager, method, path string, in any
 	answer, err := m.http.Do(request)
 	if err != nil {
 		return nil, c.noAnswer(ctx, err)
-	}
-	if warning := answer.Header.Get(WarningHeader); warning != "" && c.warn != nil {
-		c.warn(warning)
 	}
 	if answer.StatusCode >= http.StatusMultipleChoices {
 		defer answer.Body.Close()

@@ -111,11 +111,6 @@ func Restore(ctx context.Context, r io.Reader, s Store) error {
 	if err != nil {
 		return err
 	}
-	format, err := readCounter(ctx, from, schemaKey)
-	if err != nil {
-		return err
-	}
-	format.value = max(format.value, renewedFormat)
 	next := nextGeneration(old)
 	versions, err := json.Marshal(copied)
 	if err != nil {
@@ -139,7 +134,7 @@ func Restore(ctx context.Context, r io.Reader, s Store) error {
 	}
 	// Write the schema version last, so that an interrupted restore leaves a store that can't be
 	// opened. Restore refuses such a store too, until [RemoveUnfinished] has emptied it.
-	return writeCounter(ctx, s, schemaKey, format.value, 0)
+	return writeCounter(ctx, s, schemaKey, format, 0)
 }
 
 // RemoveUnfinished empties s if it contains the remains of an interrupted [Restore], so that the

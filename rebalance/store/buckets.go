@@ -14,8 +14,7 @@ const (
 	// schemaKey holds the schema version of the whole store.
 	//
 	// Replacing the store with an older copy may lower the version. That is harmless, because the
-	// version still matches the records in that copy. If the manager then rebuilds a bucket's
-	// records from the nodes, it raises the version as far as the bucket's settings require.
+	// store is migrated again when it is opened.
 	schemaKey = "schema"
 	// epochKey holds the last epoch that [Buckets.NextEpoch] has allocated.
 	//
@@ -37,18 +36,18 @@ type Buckets struct {
 	store     Store
 	documents documentCache
 	epochs    epochQueue
-	// warn is the callback that was set with [Buckets.OnRollbackEnded], or nil. It is called when a
-	// new schema version rules out a downgrade.
-	warn func(warning string)
 
 	mu     sync.Mutex
 	queues map[string]*commitQueue // by bucket
 }
 
-// NewBuckets opens a store. It marks an empty store with the current schema version, and returns a
-// *[SchemaError] if the store has an unsupported one.
+// NewBuckets opens a store. It migrates the records that earlier releases have written, and returns
+// a *[SchemaError] if the store has an unsupported schema version.
 func NewBuckets(ctx context.Context, s Store) (*Buckets, error) {
 	if err := checkSchema(ctx, s); err != nil {
+		return nil, err
+	}
+	if err := migrate(ctx, s); err != nil {
 		return nil, err
 	}
 	return &Buckets{store: s, epochs: epochQueue{writing: make(chan struct{}, 1)}, queues: map[string]*commitQueue{}}, nil

@@ -12,8 +12,7 @@ import (
 )
 
 // SchemaVersion is the version of the format in which this package reads and writes documents. It
-// refuses documents of any other version. The store as a whole has a separate version, which may be
-// higher: see [Buckets.Format].
+// refuses documents of any other version. The store as a whole has a separate version.
 const SchemaVersion = 1
 
 // BucketDoc is the store's record of a bucket: its map, its nodes and its collections. The bucket's

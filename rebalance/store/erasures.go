@@ -81,11 +81,6 @@ func (b *Buckets) ChangeErasures(ctx context.Context, edit func([]Erasure) []Era
 			return nil, err
 		}
 		doc.Erasures = slices.DeleteFunc(edit(doc.Erasures), func(e Erasure) bool { return len(e.Nodes) == 0 })
-		if len(doc.Erasures) > 0 {
-			if err := b.raiseFormat(ctx, erasuresFormat); err != nil {
-				return nil, err
-			}
-		}
 		if err := writeJSON(ctx, b.store, erasuresKey, doc, revision); !errors.Is(err, ErrConflict) {
 			return doc.Erasures, err
 		}

@@ -122,9 +122,6 @@ func (b *Buckets) Renew(ctx context.Context, published uint64) (uint64, error) {
 		return 0, err
 	}
 	next := nextGeneration(max(old, published))
-	if err := b.raiseFormat(ctx, renewedFormat); err != nil {
-		return 0, err
-	}
 	if err := raiseCounter(ctx, b.store, epochKey, firstEpoch(next)); err != nil {
 		return 0, err
 	}

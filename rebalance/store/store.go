@@ -127,18 +127,16 @@ type Standby struct {
 	URL  string `json:"url,omitempty"`
 	// Unfit says why the standby could not act as leader. It is empty if the standby is fit.
 	Unfit string `json:"unfit,omitempty"`
-	// BucketKinds is false if the standby's release is too old to open a store that has had an
-	// ephemeral or Magma bucket.
-	BucketKinds bool `json:"bucket_kinds,omitempty"`
+	// BucketKinds and BucketSettings are always set. A leader with release 1.3 refuses some kinds
+	// and settings of buckets unless each standby announces them.
+	BucketKinds    bool `json:"bucket_kinds,omitempty"`
+	BucketSettings bool `json:"bucket_settings,omitempty"`
 	// ID identifies the standby, even if a previous manager had the same name and address. Settings
 	// summarises the standby's configuration, so that the leader can compare it with its own. Both
-	// fields are optional, and were added in release 0.8.
+	// fields are optional.
 	ID       string `json:"id,omitempty"`
 	Settings string `json:"settings,omitempty"`
-	// BucketSettings is false if the standby's release is older than 0.8: see
-	// [Buckets.RequireBucketSettings].
-	BucketSettings bool `json:"bucket_settings,omitempty"`
 	// Expiring describes the standby's certificates that expire soon, for the leader to report. It
-	// is optional, and the store doesn't interpret it. Since 1.3.
+	// is optional, and the store doesn't interpret it.
 	Expiring string `json:"expiring,omitempty"`
 }

@@ -25,9 +25,6 @@ const (
 // The new term is larger than every term that this store has allocated before. Agents obey only the
 // manager with the latest term.
 func (b *Buckets) NextTerm(ctx context.Context) (uint64, error) {
-	if err := b.raiseFormat(ctx, agentsFormat); err != nil {
-		return 0, err
-	}
 	return b.add(ctx, termKey, 1)
 }
 

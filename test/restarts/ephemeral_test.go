@@ -76,7 +76,6 @@ func TestCreateBucketRejectsKindThatDiffersFromEngines(t *testing.T) {
 		err = c.manager.CreateBucket(t.Context(), rebalance.BucketConfig{Name: "b", VBuckets: 1})
 		require.EqualError(t, err, `the engines disagree about bucket "b": it is persistent on n0, but ephemeral on n1`)
 		assert.Empty(t, c.engines["n2"].Buckets())
-		assert.Equal(t, "1", c.storedValue("schema"))
 	})
 }
 
@@ -109,7 +108,6 @@ func (c *cluster) completes(run *rebalance.Run, err error) {
 func TestTheReplicaOfAnEphemeralBucketOutlastsACleanStop(t *testing.T) {
 	long.Only(t)
 	inEphemeralCluster(t, 1, func(t *testing.T, c *cluster) {
-		assert.Equal(t, "6", c.storedValue("schema"))
 		assert.Equal(t, rebalance.Ephemeral, c.status().Buckets[0].Kind)
 		for _, position := range []int{0, 0, 1} {
 			c.restart(c.chain()[position])
@@ -226,7 +224,6 @@ func TestBucketKindIgnoredByOlderReleaseIsDetected(t *testing.T) {
 	long.Only(t)
 	inEphemeralCluster(t, 1, func(t *testing.T, c *cluster) {
 		c.reopenAsRelease06(func() {})
-		assert.Equal(t, "6", c.storedValue("schema"))
 		c.restart("n0")
 		c.requireKind("ephemeral", "fail_new_data")
 		c.requireHealthy()
@@ -255,7 +252,6 @@ func TestAnAdoptedBucketKeepsItsKind(t *testing.T) {
 		c.store = &failingStore{Store: store.NewMemory()}
 		c.openManager()
 		require.NoError(t, c.manager.Adopt(t.Context(), "b"))
-		assert.Equal(t, "6", c.storedValue("schema"))
 		c.settle()
 		c.restart("n0")
 		c.requireKind("ephemeral", "fail_new_data")

@@ -50,14 +50,10 @@ func withSettings(t *testing.T, s rebalance.BucketSettings, test func(t *testing
 	})
 }
 
-func TestDefaultSettingsKeepTheStoresFormat(t *testing.T) {
+func TestDefaultSettingsAreLearnedToo(t *testing.T) {
 	withSettings(t, rebalance.BucketSettings{MaxTTL: "none"}, func(t *testing.T, c *cluster) {
-		assert.Equal(t, "1", c.storedValue("schema"))
 		c.reopenAsRelease06(func() {})
 		assert.Equal(t, "seqno", c.status().Buckets[0].ConflictResolution, "it has been learned")
-		assert.Equal(t, "1", c.storedValue("schema"))
-		c.edit(rebalance.BucketSettings{MaxTTL: "1h"})
-		assert.Equal(t, "7", c.storedValue("schema"))
 	})
 }
 
@@ -70,7 +66,6 @@ func TestSettingsAreOnlyLearnedOnceAllServersAnswer(t *testing.T) {
 
 		silence.Remove()
 		c.settle()
-		assert.Equal(t, "7", c.storedValue("schema"))
 		c.restart("n0")
 		assert.Equal(t, []string{"3600", "3600"}, c.parameter("max_ttl"))
 		c.requireHealthy()
@@ -88,7 +83,6 @@ func TestSettingsOnWhichEnginesDisagreeAreLeftToTheOperator(t *testing.T) {
 		assert.Contains(t, c.problems(), "max_ttl is 1h on n0, but none on n1")
 		assert.Contains(t, c.problems(), "shearpin buckets edit b --conflict-resolution lww")
 		assert.Equal(t, []string{"3600", "0"}, c.parameter("max_ttl"))
-		assert.Equal(t, "1", c.storedValue("schema"))
 
 		c.edit(chosen)
 		assert.Equal(t, []string{"3600", "3600"}, c.parameter("max_ttl"))
@@ -149,7 +143,6 @@ func TestBucketWithConflictingSettingsIsNotTakenOver(t *testing.T) {
 		c.createByHand("n1", "persistent;conflict_resolution_type=lww")
 		require.ErrorContains(t, create(rebalance.BucketSettings{}), "max_ttl 1m on n0, but none on n1")
 		require.ErrorContains(t, create(rebalance.BucketSettings{MaxTTL: "1h", ConflictResolution: "seqno"}), "cannot be changed")
-		assert.Equal(t, "1", c.storedValue("schema"))
 
 		require.NoError(t, create(rebalance.BucketSettings{MaxTTL: "1h"}))
 		assert.Equal(t, []string{"3600", "3600", "3600"}, c.parameter("max_ttl"))

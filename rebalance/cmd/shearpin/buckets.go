@@ -151,7 +151,7 @@ type bucketsEditCommand struct {
 	Copy     *rebalance.CopyMethod `placeholder:"METHOD" help:"How rebalances build new copies: dcp streams documents; files copies data files, and needs full_eviction."`
 	Eviction rebalance.Eviction    `placeholder:"POLICY" help:"The eviction policy to keep if the engines have different ones."`
 
-	Check bool `help:"Say what the edit would cost, such as failing writes, or no rollback to an older release. Nothing changes."`
+	Check bool `help:"Say what the edit would cost, such as failing writes. Nothing changes."`
 
 	bucketSettingFlags
 	confirmation
@@ -207,11 +207,8 @@ func (c *bucketsEditCommand) run(s streams) int {
 	return call(&c.managerFlags, s, func(api *client.Client, ctx context.Context) (change rebalance.BucketChange, err error) {
 		edit := c.edit()
 		err = c.confirmation.ask(ctx, c.Name, c.JSON, s, func(confirmed bool) (err error) {
-			edit.Confirm = confirmed && edit.MaxTTL != "" // a manager before 0.8 refuses the field
-			// An edit may make the store unreadable to older releases. The warning about that is in
-			// change.Limits, which is printed below. Turn off the API client's own warnings, so
-			// that it doesn't appear twice.
-			change, err = api.WithWarnings(nil).EditBucket(ctx, c.Name, edit)
+			edit.Confirm = confirmed
+			change, err = api.EditBucket(ctx, c.Name, edit)
 			return err
 		})
 		return change, err
@@ -381,9 +378,6 @@ func (c *bucketsAdoptCommand) standalone(s streams) (err error) {
 	}
 	defer func() { err = cmp.Or(err, closeAll(ctx)) }()
 	adopted, err := serve.Adopt(ctx, cluster, c.Name, c.Without)
-	if warning := cluster.RollbackWarning(); warning != "" {
-		s.warn(warning)
-	}
 	if errors.As(err, new(*rebalance.AdoptIncompleteError)) { // its text ends with a command for a running manager
 		return fmt.Errorf("%w --standalone --config %s", err, advice.Word(c.path()))
 	}

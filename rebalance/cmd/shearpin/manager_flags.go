@@ -251,7 +251,7 @@ func (f *managerFlags) ask(s streams, work func(ctx context.Context, c *client.C
 	defer api.Close()
 	ctx, done := interruptible(s)
 	defer done()
-	err = work(ctx, api.WithWarnings(s.warn))
+	err = work(ctx, api)
 	if at := f.choice(); errors.As(err, new(*client.UnreachableError)) && at.file != "" && at.folder == "" {
 		if _, wrong := config.Load(at.file); wrong != nil { // no manager can be running with an invalid configuration
 			return reportError(wrong, exitUsage, f.JSON, s)

@@ -109,30 +109,3 @@ func TestPlannedWorkWarnsOfTheWritesThatWillFail(t *testing.T) {
 	assert.Equal(t, 8, rc.refusedVBuckets("orders"))
 	assert.Contains(t, rc.run("rebalance --remove n1 --detach"), "warning: safe: durable writes to 2 of 2")
 }
-
-func TestOnlyTheEditThatRaisesTheStoresFormatWarnsOfIt(t *testing.T) {
-	long.Only(t)
-	t.Parallel()
-	rc := newRecoveryCluster(t, 1)
-	rc.run("buckets create orders --vbuckets 2 --replicas 0")
-	assert.NotContains(t, rc.run("buckets edit orders --quota 200MiB"), "roll back")
-	assert.NotContains(t, rc.run("buckets edit orders --max-ttl none --check"), "roll back")
-	assert.Contains(t, rc.run("buckets edit orders --max-ttl 1h --check"), "you could no longer roll back")
-	rc.requireParameters("orders", map[string]string{"max_ttl": "0"})
-	assert.Equal(t, 1, strings.Count(rc.run("buckets edit orders --max-ttl 1h"), "you can no longer roll back"))
-	assert.NotContains(t, rc.run("buckets edit orders --min-durability majority --check"), "roll back")
-	assert.NotContains(t, rc.run("buckets edit orders --min-durability majority"), "roll back")
-}
-
-func TestEveryCommandThatEndsARollbackSaysSo(t *testing.T) {
-	long.Only(t)
-	t.Parallel()
-	rc := newRecoveryCluster(t, 1)
-	const create, warning = "buckets create --vbuckets 2 --replicas 0 ", "you can no longer roll back to a release before "
-	assert.NotContains(t, rc.run(create+"plain"), warning)
-	assert.Contains(t, rc.run("buckets flush plain --yes"), warning+"0.2")
-	assert.Contains(t, rc.run(create+"large --eviction full_eviction"), warning+"0.4")
-	assert.Contains(t, rc.run(create+"cache --kind ephemeral"), warning+"0.7")
-	assert.Contains(t, rc.run(create+"sessions --max-ttl 1h"), warning+"0.8")
-	assert.NotContains(t, rc.run(create+"carts --max-ttl 1h"), warning)
-}

@@ -26,11 +26,6 @@ const (
 // ClusterDocument is the stored record of the cluster as a whole. It is only changed by
 // [Members.Change].
 //
-// Older releases drop the fields that they don't know. Release 0.6 added healing.leaving and a
-// pending return's known; 0.7 added restoring.folder, former_engines and old_streams; 0.8 added
-// failbacks, crashes, emptied and awaits_rebuild; 0.9 added failover.kind, stops and planned; 1.1
-// added members_changed.
-//
 // # After a restore
 //
 // If the store is replaced with an older copy, [ClusterDocument.AfterRestore] drops the fields that
@@ -96,19 +91,16 @@ type ClusterDocument struct {
 	Healing  Healing         `json:"healing,omitzero"`
 	// Saved says where diverged changes were saved recently, newest first.
 	Saved []cluster.SavedChanges `json:"saved,omitempty"`
-	// Deleted says where the keys of deleted unreadable documents were saved recently. Release 1.1
-	// added this field.
+	// Deleted says where the keys of deleted unreadable documents were saved recently.
 	Deleted []cluster.DeletedDocuments `json:"deleted_documents,omitempty"`
 	// Backups are keyed by bucket UUID, because the backups of a deleted bucket don't cover a new
 	// one with its name.
 	Backups map[string]cluster.BackupStatus `json:"backups,omitempty"`
 	// Restoring marks an unfinished restore, which began at RestoreBegan.
-	Restoring    cluster.Restoring `json:"restoring,omitzero"`
-	RestoreBegan time.Time         `json:"restore_began,omitzero"`
-	// RollingRestart came with 0.9.
+	Restoring      cluster.Restoring      `json:"restoring,omitzero"`
+	RestoreBegan   time.Time              `json:"restore_began,omitzero"`
 	RollingRestart cluster.RollingRestart `json:"rolling_restart,omitzero"`
-	// Replacement came with 1.2.
-	Replacement cluster.Replacement `json:"replacement,omitzero"`
+	Replacement    cluster.Replacement    `json:"replacement,omitzero"`
 }
 
 // AfterRestore clears the fields that are unsafe to act on after the store has been restored from a

@@ -4,8 +4,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cluster"
 )
 
-// AutomaticOrigin is the Who of automatic failovers and rebuilds. The text must not change, because
-// release 0.8 recognises automatic failovers by it.
+// AutomaticOrigin is the Who of automatic failovers and rebuilds.
 const AutomaticOrigin = "automatic failover"
 
 // FailoverKind says what has started a failover. The manager sets it itself, so it is more reliable
@@ -21,9 +20,7 @@ const (
 	// come back.
 	AutomaticFailover FailoverKind = "automatic"
 	// PartialFailover is a failover that Reconcile has started. Like an automatic failover, it
-	// skips any bucket that can't be failed over safely. A manager of release 0.9 doesn't know this
-	// kind. It resumes such a failover as a RequestedFailover, and refuses it if that would lose
-	// data.
+	// skips any bucket that can't be failed over safely.
 	PartialFailover FailoverKind = "partial"
 )
 
@@ -31,7 +28,6 @@ const (
 type Failover struct {
 	cluster.FailoverRequest
 
-	// Kind is empty if a release before 0.9 has written the record.
 	Kind FailoverKind `json:"kind,omitempty"`
 }
 
@@ -39,9 +35,7 @@ type Failover struct {
 func Requested(request cluster.FailoverRequest) Failover { return Failover{request, RequestedFailover} }
 
 // IsAutomatic reports whether the manager has started the failover by itself.
-func (f Failover) IsAutomatic() bool {
-	return f.Kind == AutomaticFailover || (f.Kind == "" && f.Who == AutomaticOrigin)
-}
+func (f Failover) IsAutomatic() bool { return f.Kind == AutomaticFailover }
 
 // SkipsWaitingBuckets reports whether the failover skips the buckets that can't be failed over
 // safely. Such buckets keep their maps, and wait for the failed-over nodes to come back.

@@ -201,18 +201,7 @@ func (f Finding) in(chain vbmap.Chain) Finding {
 		f = Finding{Obsolete: lists.Union(f.Obsolete, bad), Due: f.Due, Reported: f.Reported, Recheck: f.Recheck, Unknown: f.Unknown}
 	}
 	// A node that is back in the chain no longer counts as obsolete. It may have been put back
-	// because no other copy was left, or by a manager of an older release.
+	// because no other copy was left.
 	f.Obsolete = lists.Keep(f.Obsolete, func(node string) bool { return !chain.Contains(node) })
-	return f
-}
-
-// withReported converts a difference that release 0.9 has stored, and returns a [Finding] that
-// includes it. That release stored each pair of differing copies as a [cluster.DifferingCopies].
-func (f Finding) withReported(d cluster.DifferingCopies) Finding {
-	f = f.clone()
-	f.Base, f.Kind = d.Nodes[0], d.Kind
-	f.Copies[f.Base] = Copy{Variant: 1}
-	f.Copies[d.Nodes[1]] = Copy{Variant: f.unusedVariant(), Documents: d.Documents}
-	f.Right = f.Copies[d.Keep].Variant
 	return f
 }

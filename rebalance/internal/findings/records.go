@@ -19,11 +19,8 @@ import (
 )
 
 const (
-	// keyPrefix and ScrubPrefix are followed by a bucket's name to form keys in the store. The
-	// first key has the [Finding] of each vbucket. The second belongs to the background comparison,
-	// but release 0.9 recorded differing copies there, so it is read if the first is missing.
-	keyPrefix   = "findings/"
-	ScrubPrefix = "scrub/"
+	// keyPrefix plus a bucket's name is the store key of that bucket's [record].
+	keyPrefix = "findings/"
 	// maxFindings is how many vbuckets of one bucket may have a finding. It keeps the bucket's
 	// record below the size limit of common stores.
 	maxFindings = 4096
@@ -133,28 +130,17 @@ func (r *Records) IsEmpty() bool {
 func (r *Records) load(ctx context.Context, doc store.BucketDoc) (*record, error) {
 	ctx, cancel := context.WithTimeout(ctx, storeTimeout)
 	defer cancel()
+	key := keyPrefix + doc.Name
 	var stored record
-	switch found, err := r.read(ctx, keyPrefix+doc.Name, &stored); {
-	case errors.Is(err, errUndecodable):
+	value, _, err := r.Store.Get(ctx, key)
+	if err != nil {
+		return &stored, ignoreNotFound(err)
+	}
+	if err := json.Unmarshal(value, &stored); err != nil {
+		r.Log.Error("findings_unreadable", "key", key, "err", err)
 		return unknownRecord(doc), nil
-	case found || err != nil:
-		return &stored, err
 	}
-	var old struct {
-		UUID        string                    `json:"uuid"`
-		Differences []cluster.DifferingCopies `json:"differences"`
-	}
-	_, err := r.read(ctx, ScrubPrefix+doc.Name, &old)
-	if errors.Is(err, errUndecodable) { // the background comparison reports that its record is damaged
-		return &record{}, nil
-	}
-	stored = record{UUID: old.UUID, VBuckets: Bucket{}}
-	for _, d := range old.Differences {
-		if len(d.Nodes) == 2 {
-			stored.VBuckets[d.VB] = stored.VBuckets[d.VB].withReported(d)
-		}
-	}
-	return &stored, err
+	return &stored, nil
 }
 
 // unknownRecord stands in for a record that can't be decoded. An error would stop all repairs of
@@ -165,21 +151,6 @@ func unknownRecord(doc store.BucketDoc) *record {
 		r.VBuckets[uint16(vb)] = Finding{Recheck: true, Unknown: true}
 	}
 	return r
-}
-
-var errUndecodable = errors.New("the record can't be decoded")
-
-// read decodes the value of a key.
-func (r *Records) read(ctx context.Context, key string, into any) (found bool, err error) {
-	value, _, err := r.Store.Get(ctx, key)
-	if err != nil {
-		return false, ignoreNotFound(err)
-	}
-	if err := json.Unmarshal(value, into); err != nil {
-		r.Log.Error("findings_unreadable", "key", key, "err", err)
-		return false, errUndecodable
-	}
-	return true, nil
 }
 
 func ignoreNotFound(err error) error {

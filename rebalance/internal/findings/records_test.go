@@ -68,6 +68,12 @@ func TestARecheckIsOwedUntilTheNewChainIsCompared(t *testing.T) {
 
 func TestTheDifferencesOfRelease09CountUntilTheyEnd(t *testing.T) {
 	s := storeWith(t, "scrub/orders", `{"uuid":"u","differences":[{"vb":0,"nodes":["a","b"],"kind":"expiry","documents":2,"keep":"b"}]}`)
+	for key, value := range map[string]string{"schema": "7", "buckets/orders": "{}"} {
+		_, err := s.CompareAndSet(t.Context(), key, []byte(value), 0)
+		require.NoError(t, err)
+	}
+	_, err := store.NewBuckets(t.Context(), s) // migrates them
+	require.NoError(t, err)
 	differing, _ := reopened(t, s, orders).Describe(orders.Map)
 	assert.Equal(t, []cluster.DifferingCopies{{Nodes: []string{"a", "b"}, Kind: "expiry", Documents: 2, Keep: "b"}}, differing)
 	require.NoError(t, (&Records{Store: s}).Forget(t.Context(), orders, false))

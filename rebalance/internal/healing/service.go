@@ -114,12 +114,11 @@ func (s *Service) current() cluster.AutoFailoverSettings {
 	return settings.MergeAutoFailover(autoFailoverSettings, autoFailoverSettings)
 }
 
-// prepare updates the store for new settings. If automatic failover is on, it marks the store so
-// that releases without that feature refuse to use it. Otherwise it cancels any rebuild of replicas
-// that an earlier automatic failover has scheduled.
+// prepare updates the store for new settings. Unless automatic failover is on, it cancels any
+// rebuild of replicas that an earlier automatic failover has scheduled.
 func (s *Service) prepare(ctx context.Context, next cluster.AutoFailoverSettings) error {
 	if next.Mode == cluster.AutoFailoverOn {
-		return s.Buckets.RequireAutoFailover(ctx)
+		return nil
 	}
 	return s.edit(ctx, func(h *catalog.Healing) {
 		h.EndRebuild(time.Now(), "automatic failover was turned off, so the replicas are left to the next rebalance")

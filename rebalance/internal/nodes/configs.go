@@ -18,9 +18,8 @@ import (
 // Configs stores the settings of buckets, which are needed to create a bucket on a new
 // or restarted node.
 type Configs struct {
-	store    store.Store
-	buckets  *store.Buckets
-	standbys func(context.Context) ([]store.Standby, error)
+	store   store.Store
+	buckets *store.Buckets
 }
 
 // configKey is the store's key for the settings that other nodes need to create the bucket.
@@ -54,7 +53,7 @@ type StoredConfig struct {
 	// TTL, or have joined since. Copies on other nodes may expire documents too early.
 	TTLServers []string `json:",omitempty"`
 	// TTLHistory records past changes of the collections' maximum TTLs. It is nil until it is first
-	// recorded, and after an older release has rewritten the settings without this field.
+	// recorded.
 	//
 	// After a restore of the store, [Configs.DoubtTTLHistory] corrects it.
 	TTLHistory maxttl.History `json:",omitzero"`
@@ -77,9 +76,6 @@ func (c *Configs) SaveConfig(ctx context.Context, config cluster.BucketConfig) e
 // Save replaces the stored settings of a bucket.
 func (c *Configs) Save(ctx context.Context, config StoredConfig) error {
 	config.Backend = settings.Backend(config.BucketConfig)
-	if err := c.requireFormat(ctx, cluster.BucketConfig{}, config.BucketConfig); err != nil {
-		return err
-	}
 	return catalog.Keep[StoredConfig](c.store, configKey(config.Name)).Save(ctx, config)
 }
 
@@ -188,76 +184,10 @@ func (c *Configs) Change(ctx context.Context, bucket string, edit func(*StoredCo
 		if err != nil {
 			return err
 		}
-		before := config.BucketConfig
 		edit(&config)
-		if err := c.requireFormat(ctx, before, config.BucketConfig); err != nil {
-			return err
-		}
 		_, err = catalog.WriteJSON(ctx, c.store, configKey(bucket), config, revision)
 		if !errors.Is(err, store.ErrConflict) {
 			return err
 		}
 	}
-}
-
-// requireFormat raises the store's format version if older releases would ignore part of the
-// bucket's new configuration. Those releases refuse to open a store with a newer format.
-func (c *Configs) requireFormat(ctx context.Context, before, config cluster.BucketConfig) error {
-	return raiseFormat(ctx, c.buckets, before, config, func() error { return c.checkStandbys(ctx, config) })
-}
-
-// Formats returns the store's format now, and after a change of a bucket's settings. It fails if
-// [Configs.Change] would refuse to raise the format.
-func (c *Configs) Formats(ctx context.Context, before, config cluster.BucketConfig) (now, after uint64, err error) {
-	if now, err = c.buckets.Format(ctx); err != nil {
-		return 0, 0, err
-	}
-	trial, err := store.NewBuckets(ctx, store.NewMemory())
-	if err != nil {
-		return 0, 0, err
-	}
-	if err := raiseFormat(ctx, trial, before, config, func() error { return nil }); err != nil {
-		return 0, 0, err
-	}
-	needed, err := trial.Format(ctx)
-	if err == nil && needed > now && settings.Unusual(config.BucketSettings) != "" {
-		err = c.checkStandbys(ctx, config)
-	}
-	return now, max(now, needed), err
-}
-
-func raiseFormat(ctx context.Context, buckets *store.Buckets, before, config cluster.BucketConfig, check func() error) error {
-	switch {
-	case settings.Unusual(before.BucketSettings) != "": // the store has the latest format already
-	case settings.Unusual(config.BucketSettings) != "":
-		return buckets.RequireBucketSettings(ctx, check)
-	case !storageOf(config).isDefault():
-		return buckets.RequireBucketKinds(ctx)
-	case config.Eviction == cluster.FullEviction:
-		return buckets.RequireFullEviction(ctx)
-	}
-	return nil
-}
-
-// checkStandbys refuses settings that would keep a standby with an older release from
-// opening the store.
-func (c *Configs) checkStandbys(ctx context.Context, config cluster.BucketConfig) error {
-	if c.standbys == nil {
-		return nil
-	}
-	standbys, err := c.standbys(ctx)
-	if err != nil {
-		return fmt.Errorf("listing the standbys: %w", err)
-	}
-	for _, s := range standbys {
-		if s == (store.Standby{}) {
-			return fmt.Errorf("%w: %s can't be stored for bucket %q until all managers are running, to show that they are upgraded",
-				cluster.ErrInvalidSetting, settings.Unusual(config.BucketSettings), config.Name)
-		}
-		if !s.BucketSettings {
-			return fmt.Errorf("%w: %s can't be stored for bucket %q until Shearpin is upgraded on the standby %s",
-				cluster.ErrInvalidSetting, settings.Unusual(config.BucketSettings), config.Name, s.Name)
-		}
-	}
-	return nil
 }

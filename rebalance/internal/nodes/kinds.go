@@ -8,9 +8,7 @@ import (
 	"strings"
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
-	"github.com/shearpin/shearpin/rebalance/internal/remote/wire"
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
-	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 	"github.com/shearpin/shearpin/rebalance/internal/util/printable"
 )
 
@@ -102,22 +100,6 @@ func keepSettings(running map[string]Running, asked cluster.BucketConfig) (clust
 		return config, err
 	}
 	return settings.TakeOver(config, ReportsOf(running, config))
-}
-
-// CheckAgents refuses an ephemeral bucket while any agent is too old to know that kind of bucket.
-// Such an agent would mistake the bucket's copies for persistent copies whose disk has stalled.
-func (c *Creator) CheckAgents(config cluster.BucketConfig) error {
-	if config.Kind != cluster.Ephemeral {
-		return nil
-	}
-	older := lists.Keep(settings.NamesOf(c.members.All()), func(node string) bool {
-		return c.router.Remote.Lacks(node, wire.EphemeralFeature)
-	})
-	if len(older) == 0 {
-		return nil
-	}
-	return fmt.Errorf("%w: bucket %q can't be ephemeral until Shearpin is upgraded on %s",
-		cluster.ErrInvalidSetting, config.Name, strings.Join(older, ", "))
 }
 
 // learnKind fills in a bucket's kind and storage back end from the values that its engines report.

@@ -44,8 +44,6 @@ type Options struct {
 	Members *catalog.Members
 	Buckets *store.Buckets
 	Store   store.Store
-	// Standbys lists the managers that may have to open the store. It may be nil.
-	Standbys func(context.Context) ([]store.Standby, error)
 	// Name is the cluster's name in the configuration. It may be empty.
 	Name   string
 	Router *Router
@@ -125,7 +123,7 @@ func New(o Options, unguarded enginecmd.Send) *Nodes {
 	}
 	n.Warmups = &Warmups{send: send, limits: o.Limits, last: map[bucketOn]warmup{}}
 	n.Creator = &Creator{
-		Configs: Configs{store: o.Store, buckets: o.Buckets, standbys: o.Standbys}, reported: &n.Reported,
+		Configs: Configs{store: o.Store, buckets: o.Buckets}, reported: &n.Reported,
 		members: o.Members, router: o.Router, guard: n.Guard, mirror: o.Mirror, warmups: n.Warmups,
 		bucketLocks: bucketLocks, toWatcher: toWatcher, send: send, limits: o.Limits, log: o.Log,
 	}

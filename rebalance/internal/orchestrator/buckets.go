@@ -131,9 +131,6 @@ func (c *Control) createEverywhere(ctx context.Context, config cluster.BucketCon
 	if config, err = c.Creator.KeepSettings(ctx, lists.Exclude(names, made...), asked); err != nil {
 		return err
 	}
-	if err := c.Creator.CheckAgents(config); err != nil {
-		return err
-	}
 	// Some nodes already had the bucket, and KeepSettings may have taken over their settings in
 	// place of the requested ones. The other nodes, which are listed in made, have just created the
 	// bucket with the requested settings. Delete it there and create it again, so that all nodes
@@ -262,10 +259,6 @@ const editPublishTimeout = 2 * time.Second
 // applyEdit stores an edit that has been checked, and sends it to the servers.
 func (c *Control) applyEdit(ctx context.Context, doc store.BucketDoc, edit cluster.BucketEdit) (change cluster.BucketChange, err error) {
 	bucket := doc.Name
-	format, err := c.Buckets.Format(ctx)
-	if err != nil {
-		return change, err
-	}
 	var before, after cluster.BucketConfig
 	err = c.Creator.Change(ctx, bucket, func(stored *nodes.StoredConfig) {
 		before, after = stored.BucketConfig, settings.Merge(stored.BucketConfig, edit)
@@ -301,14 +294,6 @@ func (c *Control) applyEdit(ctx context.Context, doc store.BucketDoc, edit clust
 	waiting, refusals := c.sendEdit(ctx, doc, edit)
 	change.Waiting = waiting
 	change.Limits = append(change.Limits, refusals...)
-	raised, err := c.Buckets.Format(ctx)
-	if err != nil {
-		return change, err
-	}
-	if raised > format {
-		change.Limits = append(change.Limits, fmt.Sprintf("the store now has format %d instead of %d, even if you undo this edit: "+
-			"you can no longer roll back to a release that lacks these settings", raised, format))
-	}
 	c.logLimits(bucket, change.Limits)
 	c.Events.Publish(cluster.BucketEdited{Bucket: bucket, Edit: edit, At: time.Now()})
 	return change, nil
@@ -338,14 +323,6 @@ func (c *Control) CheckBucketEdit(ctx context.Context, bucket string, edit clust
 		return change, err
 	}
 	after := settings.Merge(before, edit)
-	format, raised, err := c.Creator.Formats(ctx, before, after)
-	if err != nil {
-		return change, err
-	}
-	if raised > format {
-		change.Limits = append(change.Limits, fmt.Sprintf("this edit raises the store's format from %d to %d for good: "+
-			"you could no longer roll back to a release that lacks these settings", format, raised))
-	}
 	doc.Replicas = *cmp.Or(edit.Replicas, &doc.Replicas)
 	warnings, err := c.editWarnings(ctx, doc, after, edit)
 	change.Limits = append(change.Limits, warnings...)

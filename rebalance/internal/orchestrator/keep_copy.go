@@ -46,11 +46,9 @@ func (c *Control) KeepCopy(
 	if err := c.Rebalances.CheckRebuild(bucket, chains); err != nil {
 		return nil, err
 	}
-	// RebuildOnly is set for managers of release 0.8, which don't know KeepCopy. If such a manager
-	// continues this rebalance, it then only fills the empty replica slots.
 	order := rebalancer.Order{
 		Kind: rebalancer.KeepCopy, Chosen: chains,
-		Request: cluster.Request{Buckets: []string{bucket}, RebuildOnly: true, AllowLoss: choice.AllowLoss},
+		Request: cluster.Request{Buckets: []string{bucket}, AllowLoss: choice.AllowLoss},
 	}
 	if err := c.refuseWaiting(ctx, order.Request); err != nil {
 		return nil, err

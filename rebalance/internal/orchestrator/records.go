@@ -52,17 +52,15 @@ type storedReport struct {
 // [Control.discardPendingWork] clears the field Unfinished, and the rebalance is only reported as
 // interrupted.
 type runningRecord struct {
-	Schema int            `json:"schema"`
-	Report cluster.Report `json:"report"`
-	// Kind is not stored by releases before 0.9.
-	Kind rebalancer.Kind `json:"kind,omitempty"`
+	Schema int             `json:"schema"`
+	Report cluster.Report  `json:"report"`
+	Kind   rebalancer.Kind `json:"kind,omitempty"`
 	// Unfinished has the state that the next manager needs to continue the rebalance, if that is
 	// possible.
 	Unfinished *unfinishedRebalance `json:"unfinished,omitempty"`
 }
 
-// reportKey returns the store key of a report. Keys sort by the time at which the rebalance began,
-// as earlier releases expect.
+// reportKey returns the store key of a report. Keys sort by the time at which the rebalance began.
 func reportKey(r cluster.Report) string {
 	return fmt.Sprintf("%s%020d-%s", reportPrefix, r.Started.UnixNano(), r.ID)
 }
@@ -310,7 +308,6 @@ func (r *records) running(ctx context.Context) (record runningRecord, ok bool, e
 	if record.Schema != recordSchema {
 		return runningRecord{}, false, &store.SchemaError{Key: runningKey, Found: record.Schema}
 	}
-	record.Kind = cmp.Or(record.Kind, rebalancer.KindOf(record.Report.Who))
 	return record, true, nil
 }
 
@@ -444,17 +441,12 @@ type unfinishedRebalance struct {
 	Graceful []string `json:"graceful,omitempty"`
 	Remove   []string `json:"remove,omitempty"`
 	// RebuildOnly is as in [cluster.Request], and Leaving as in [planner.Avoid].
-	//
-	// Releases before 0.8 don't know these two fields. If such a manager continues a rebuild, it
-	// runs an ordinary rebalance over the nodes in Keep instead, which are the same nodes that the
-	// rebuild would have used.
 	RebuildOnly bool     `json:"rebuild_only,omitempty"`
 	Leaving     []string `json:"leaving,omitempty"`
-	// Chosen and RefusesExpiry are as in [rebalancer.Order]. Since 0.9.
+	// Chosen and RefusesExpiry are as in [rebalancer.Order].
 	Chosen        rebalancer.Chosen `json:"chosen,omitempty"`
 	RefusesExpiry bool              `json:"refuses_expiry,omitempty"`
 	// AllowsLoss means that the operator accepts the loss of documents, as in [rebalancer.Order].
-	// Since 1.0.
 	AllowsLoss bool `json:"allows_loss,omitempty"`
 	// Targets are the maps to move to, by bucket, if they have been decided.
 	Targets map[string]vbmap.Map `json:"targets,omitempty"`
@@ -499,9 +491,8 @@ func newUnfinished(request rebalancer.Order, report cluster.Report) *unfinishedR
 	return u
 }
 
-// order returns the [rebalancer.Order] that restarts the rebalance. Releases before 0.9 don't store
-// the kind of a rebalance, so the kind is inferred from the fields Graceful, RebuildOnly and
-// Chosen.
+// order returns the [rebalancer.Order] that restarts the rebalance. Its kind follows from the
+// fields Graceful, RebuildOnly and Chosen.
 func (u *unfinishedRebalance) order(report cluster.Report) rebalancer.Order {
 	order := rebalancer.Order{
 		Kind:     rebalancer.Rebalance,

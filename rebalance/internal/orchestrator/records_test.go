@@ -161,19 +161,3 @@ func TestStoredRebalancesAndHealingAreReadWithoutLoss(t *testing.T) {
 		wiretest.Of("healing", catalog.Healing{}),
 	})
 }
-
-func TestTheKindOfARunIsOnlyDerivedFromWhoIfItIsNotStored(t *testing.T) {
-	for record, kind := range map[string]rebalancer.Kind{
-		`{"schema": 1, "report": {"who": "automatic failover"}}`:                      rebalancer.Rebuild,
-		`{"schema": 1, "report": {"who": "automatic add-back"}}`:                      rebalancer.Return,
-		`{"schema": 1, "report": {"who": "automatic failback"}}`:                      rebalancer.Failback,
-		`{"schema": 1, "report": {}}`:                                                 rebalancer.Rebalance,
-		`{"schema": 1, "report": {"who": "automatic failover"}, "kind": "rebalance"}`: rebalancer.Rebalance,
-	} {
-		r := recordsIn(t)
-		require.NoError(t, r.put(t.Context(), runningKey, []byte(record)))
-		left, _, err := r.interruptedReport(t.Context(), time.Now())
-		require.NoError(t, err)
-		assert.Equal(t, kind, left.Kind, record)
-	}
-}

@@ -39,8 +39,7 @@ const (
 var kinds = map[Kind]struct {
 	balances, resumes, yields bool
 	// For a rebalance that starts automatically, who is the text in [cluster.Request].Who.
-	// Otherwise it is empty. Release 0.8 doesn't store the [Kind], and tells automatic rebalances
-	// apart by this text.
+	// Otherwise it is empty.
 	who string
 }{
 	Rebalance:        {balances: true, resumes: true},
@@ -86,17 +85,6 @@ func (k Kind) skipsRefused() bool { return !k.Automatic() && k != KeepCopy && k 
 // must be one that the manager starts automatically.
 func (k Kind) Order(reason string, buckets []string) Order {
 	return Order{Kind: k, Request: cluster.Request{Who: kinds[k].who, Reason: reason, Buckets: buckets}}
-}
-
-// KindOf infers the kind of a rebalance from the text in its field Who. It is for the records of
-// releases before 0.9, which don't store the kind.
-func KindOf(who string) Kind {
-	for kind, traits := range kinds {
-		if kind.Automatic() && traits.who == who {
-			return kind
-		}
-	}
-	return Rebalance
 }
 
 // Order is a request with options that only the manager itself sets.

@@ -14,7 +14,7 @@ import (
 )
 
 // record is the progress of one bucket's background comparison, from which the next vbucket to
-// compare is chosen. It is kept in the store, and has had this format since release 0.9.
+// compare is chosen. It is kept in the store.
 //
 // An outdated record, from a restored store, does little harm: some comparisons are repeated, and
 // the last pass over the bucket looks older than it is.
@@ -37,9 +37,6 @@ type record struct {
 	// vbuckets. Completed is set to Ended once no skipped vbuckets remain to be compared.
 	Ended     time.Time `json:"ended,omitzero"`
 	Completed time.Time `json:"completed,omitzero"`
-	// Differences duplicates the differences that package findings stores for the bucket. It is
-	// only there for managers of release 0.9, which read them from this record.
-	Differences []cluster.DifferingCopies `json:"differences,omitempty"`
 
 	// These fields hold earlier facts about the bucket, so that [record.observe] can notice
 	// changes:
@@ -112,7 +109,6 @@ func (r *record) observe(f facts) {
 			r.hurry(uint16(vb))
 		}
 	}
-	r.Differences, _ = f.found.Describe(f.doc.Map)
 	if open := f.found.Open(); f.idle && len(open) > 0 && r.Epoch != f.doc.Epoch { // copies may have been moved or rebuilt
 		r.Epoch = f.doc.Epoch
 		for _, vb := range open {

@@ -25,7 +25,6 @@ import (
 	"github.com/shearpin/shearpin/actors/task"
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
-	"github.com/shearpin/shearpin/rebalance/internal/findings"
 	"github.com/shearpin/shearpin/rebalance/internal/health"
 	"github.com/shearpin/shearpin/rebalance/internal/maxttl"
 	"github.com/shearpin/shearpin/rebalance/internal/nodes"
@@ -41,7 +40,7 @@ const Name = "scrubber"
 
 const (
 	// keyPrefix plus a bucket's name is the store key of that bucket's [record].
-	keyPrefix = findings.ScrubPrefix
+	keyPrefix = "scrub/"
 	// minPollInterval and maxPollInterval bound the time between two calls of [process.round].
 	minPollInterval, maxPollInterval = 10 * time.Millisecond, 5 * time.Second
 	// yieldInterval is how often a running comparison checks whether it has to be aborted, for

@@ -53,9 +53,7 @@ func (s *Store) Fitness() error { return s.options.Fitness() }
 
 // Managers returns [Profile].Managers, the number of managers that the cluster should have.
 //
-// The leader uses it to notice that a manager is absent. That manager might run a release before
-// 0.8, so the leader avoids bucket settings that would lock it out: see
-// [store.Buckets.RequireBucketSettings].
+// The leader uses it to notice that a manager is absent.
 func (s *Store) Managers() int { return s.options.Profile().Managers }
 
 // URLs returns this manager's own URL, from [Options].URL, and the URLs of all managers that the

@@ -358,15 +358,6 @@ func TestTheRebuildAfterAnAutomaticFailoverUsesFiles(t *testing.T) {
 	})
 }
 
-func TestTheLastReleaseDoesNotOpenAStoreWithFullEviction(t *testing.T) {
-	t.Parallel()
-	withFiles(t, false, func(w *world) {
-		format, _, err := w.store.Get(w.t.Context(), "schema")
-		require.NoError(w.t, err)
-		assert.Equal(w.t, "5", string(format))
-	})
-}
-
 // Engine 8.0 answers like this until it is restarted, if a connection was closed while
 // it loaded files.
 func TestVBucketBlockedByInterruptedFileLoadIsExplained(t *testing.T) {

@@ -4,7 +4,6 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/assert"
-	"github.com/stretchr/testify/require"
 
 	"github.com/shearpin/shearpin/rebalance"
 )
@@ -20,17 +19,10 @@ func TestCommandOverridesConfigurationUntilConfigurationChanges(t *testing.T) {
 			auto := w.manager.AutoFailover()
 			return []any{auto.Mode, auto.After, auto.MaxNodes}
 		}
-		format := func() string {
-			value, _, err := w.store.Get(t.Context(), "schema")
-			require.NoError(t, err)
-			return string(value)
-		}
 		watch := rebalance.AutoFailoverSettings{Mode: rebalance.AutoFailoverWatch, After: 30}
 		assert.Equal(t, []any{watch.Mode, watch.After, 1}, restart(watch))
-		assert.Equal(t, "4", format(), "the last release can still open the store")
 
 		w.automate([]string{"max_nodes=2"})
-		assert.Equal(t, "5", format())
 		assert.Equal(t, []any{rebalance.AutoFailoverOn, watch.After, 2}, restart(watch))
 
 		later := rebalance.AutoFailoverSettings{Mode: watch.Mode, After: 40}

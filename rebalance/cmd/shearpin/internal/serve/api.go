@@ -161,7 +161,7 @@ func (m *Manager) handler() http.Handler {
 		switch {
 		case route.serve != nil:
 		case route.role == admin:
-			route.serve = m.unlessClosing(m.answerChange(route))
+			route.serve = m.unlessClosing(answer(route.timeout, route.status, m.withAudit(route.json)))
 		default:
 			route.serve = answer(route.timeout, route.status, route.json)
 		}
@@ -174,7 +174,7 @@ func (m *Manager) handler() http.Handler {
 		mux.HandleFunc(pattern, func(w http.ResponseWriter, r *http.Request) { page.Files(m.config.Managers, w, r) })
 	}
 	mux.HandleFunc("/", m.requireRole(reader, func(w http.ResponseWriter, r *http.Request) {
-		text := fmt.Sprintf("there is no %s %s", r.Method, r.URL.Path) // clients before 1.3 look for these words
+		text := fmt.Sprintf("there is no %s %s", r.Method, r.URL.Path)
 		refuse(w, &client.Problem{Code: client.CodeNotFound, Text: text, Field: "path", Value: r.URL.Path})
 	}))
 	return mux
@@ -220,24 +220,6 @@ func answer(timeout time.Duration, status int, job jsonHandler) http.HandlerFunc
 			return
 		}
 		web.Answer(w, status, out)
-	}
-}
-
-// answerChange is like [answer], but for a request that changes state. If the request raises the
-// store's format, and so rules out a rollback to some older releases, the response has a
-// [client.WarningHeader].
-func (m *Manager) answerChange(route route) http.HandlerFunc {
-	audited := m.withAudit(route.json)
-	return func(w http.ResponseWriter, r *http.Request) {
-		warned := withoutBody(func(ctx context.Context, r *http.Request) (any, error) {
-			before := m.cluster.RollbackWarning()
-			out, err := audited.do(ctx, r)
-			if warning := m.cluster.RollbackWarning(); warning != before {
-				w.Header().Set(client.WarningHeader, warning)
-			}
-			return out, err
-		})
-		answer(route.timeout, route.status, warned)(w, r)
 	}
 }
 

@@ -13,7 +13,6 @@ import (
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
-	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
 	"github.com/shearpin/shearpin/dcp/kvnode"
 	"github.com/shearpin/shearpin/rebalance"
@@ -242,33 +241,4 @@ func TestBucketIsNotCreatedIfQuotaLacksUnit(t *testing.T) {
 	_, err = api.EditBucket(t.Context(), "orders", rebalance.BucketEdit{QuotaBytes: new(int64(256))})
 	require.ErrorContains(t, err, "too small")
 	g.close(manager)
-}
-
-func TestAnEphemeralBucketIsRefusedWhileAStandbyCouldNotOpenTheStore(t *testing.T) {
-	g := newSeveral(t)
-	leader, api := g.start("m1", "carts")
-	defer g.close(leader)
-	g.ready(leader)
-	standby, toStandby := g.start("m2", "carts")
-	defer g.close(standby)
-	require.Eventually(t, func() bool { return strings.Contains(g.refuses(toStandby, http.MethodGet, "/readyz"), "leads") },
-		within, time.Millisecond)
-	change := func(op *pb.RequestOp) {
-		_, err := g.etcd.Txn(t.Context(), &pb.TxnRequest{Success: []*pb.RequestOp{op}})
-		require.NoError(t, err)
-	}
-	key := []byte("/shearpin/test/standbys/old")
-	// as release 0.6 does
-	change(&pb.RequestOp{Request: &pb.RequestOp_RequestPut{RequestPut: &pb.PutRequest{Key: key, Value: []byte(`{"name":"m3"}`)}}})
-
-	sessions := client.Bucket{Name: "sessions", VBuckets: 4, Replicas: new(0), Kind: rebalance.Ephemeral}
-	_, err := api.CreateBucket(t.Context(), sessions)
-	require.ErrorContains(t, err, `bucket "sessions" can't be ephemeral until Shearpin is upgraded on the standby m3`)
-	_, err = api.CreateBucket(t.Context(), client.Bucket{Name: "orders", VBuckets: 4, Replicas: new(0)})
-	require.NoError(t, err)
-	assert.Equal(t, []string{"carts", "orders"}, g.buckets(api))
-
-	change(&pb.RequestOp{Request: &pb.RequestOp_RequestDeleteRange{RequestDeleteRange: &pb.DeleteRangeRequest{Key: key}}})
-	_, err = api.CreateBucket(t.Context(), sessions)
-	require.NoError(t, err, "m2 is new enough")
 }

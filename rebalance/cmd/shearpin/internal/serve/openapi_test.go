@@ -240,7 +240,7 @@ func usesOf(t *testing.T, routes []route) map[string][]use {
 	examples := []any{t.Context(), io.Discard, "x", cluster.VerifyRequest{VBuckets: []uint16{1}}}
 	uses := map[string][]use{}
 	for method, call := range reflect.ValueOf(api).Methods() {
-		if slices.Contains([]string{"Close", "Copy", "Do", "FollowOn", "WithReason", "WithWarnings"}, method.Name) {
+		if slices.Contains([]string{"Close", "Copy", "Do", "FollowOn", "WithReason"}, method.Name) {
 			continue
 		}
 		var args []reflect.Value
