@@ -114,9 +114,9 @@ func (b *bucket) saveParameters(given map[string]string) mcbp.Status {
 	return mcbp.StatusSuccess
 }
 
-// storedParameters is the form in which a bucket's parameters are stored in its file. MaxTTL and
-// Inflate repeat two of the entries in Parameters, for compatibility with releases before 0.8,
-// which know only those two fields.
+// storedParameters is the form in which a bucket's parameters are stored in its file. MaxTTL
+// overrides its entry in Parameters, and so has to be written for release 1.3. Inflate is only
+// read: the oldest files have no Parameters.
 type storedParameters struct {
 	Parameters map[string]string `json:"parameters,omitempty"`
 	MaxTTL     int64             `json:"max_ttl,omitempty"`
@@ -125,7 +125,7 @@ type storedParameters struct {
 
 func storeParameters(given map[string]string) storedParameters {
 	p := parameterValues{given: given}
-	return storedParameters{given, p.number("max_ttl"), p.text("compression_mode") == "off"}
+	return storedParameters{Parameters: given, MaxTTL: p.number("max_ttl")}
 }
 
 func (s storedParameters) load() map[string]string {

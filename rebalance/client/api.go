@@ -276,10 +276,6 @@ type Manager struct {
 	// different values on this standby and on the leader. The keys are separated by commas.
 	// Standbys older than 0.8 are not compared.
 	Differs string `json:"differs,omitempty"`
-	// Unverified means that the leader can't tell whether this standby is one of the cluster's
-	// retired managers, because the standby's release is too old to report its ID. It is never set
-	// if no manager has been retired.
-	Unverified bool `json:"unverified,omitempty"`
 }
 
 // EtcdMember is one of the endpoints of etcd.

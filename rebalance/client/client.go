@@ -291,7 +291,6 @@ func refusal(answer *http.Response, where string) error {
 	var body Refusal
 	kind, _, _ := mime.ParseMediaType(answer.Header.Get("Content-Type"))
 	if kind == "application/json" && json.Unmarshal(text, &body) == nil && body.Error != nil {
-		completeOlderProblem(body.Error, answer.Request)
 		if body.Error.Code == CodeNotFound && body.Error.Field == "path" {
 			body.Error.Text += "; if the manager's release is older than this program's, upgrade it"
 		}
@@ -304,22 +303,6 @@ func refusal(answer *http.Response, where string) error {
 		}
 	}
 	return &Problem{Code: CodeFailed, Text: "status " + answer.Status + ": " + strings.TrimSpace(string(text[:min(len(text), 200)]))}
-}
-
-// completeOlderProblem fills in the fields that managers older than 1.3 don't send. It recognises
-// the cases by the message texts of those releases.
-func completeOlderProblem(p *Problem, r *http.Request) {
-	switch {
-	case p.Field == "" && p.Text == "there is no "+r.Method+" "+r.URL.Path:
-		p.Field, p.Value = "path", r.URL.Path
-	case p.Code != CodeNotLeader || p.Obstacle != "":
-	case strings.HasPrefix(p.Text, "this manager does not lead: its machine was retired"):
-		p.Obstacle = ObstacleRetired
-	case strings.HasPrefix(p.Text, "this manager does not lead: the store is unavailable"):
-		p.Obstacle = ObstacleStore
-	default:
-		p.Obstacle = ObstacleOther
-	}
 }
 
 // errSilent means that the manager stopped sending.

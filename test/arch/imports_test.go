@@ -37,7 +37,7 @@ var layers = [][]string{
 	// Work on one node, or on one bucket.
 	{"~enginecmd", "~capacity", "~guardrail", "~mirror", "~progress", "~repair"},
 	{"~bucketworker", "~compaction", "~publish", "~remote/engine"},
-	{"~catalog", "~erase", "~remote", "~remote/released"},
+	{"~catalog", "~erase", "~remote"},
 	{"~nodes", "~remote/nodeagent", "~users"},
 
 	// Work on the whole cluster.

@@ -166,10 +166,6 @@ func (c *engineCommand) handOver(file *config.Agent, s streams) int {
 	}
 	call := c.call(os.Getenv)
 	call.OnQueued = func(reason string) { fmt.Fprintln(s.err, "waiting:", reason) }
-	call.OnUnchecked = func() {
-		fmt.Fprintln(s.err, "warning: the leader or this machine's agent is older than 1.1, "+
-			"so the handover may succeed even while another machine is down")
-	}
 	timeout := c.timeout(call.Kind)
 	ctx, done := interruptible(s)
 	defer done()

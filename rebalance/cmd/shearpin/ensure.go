@@ -24,10 +24,9 @@ type (
 )
 
 // mayExist reports whether --if-not-exists is set, and a failed create may have been refused
-// because the object already exists. Managers before 1.2 report an existing node, scope or
-// collection as bad_request, so that code counts too.
+// because the object already exists.
 func (c creation) mayExist(err error) bool {
-	return c.IfNotExists && (hasCode(err, client.CodeExists) || hasCode(err, client.CodeBadRequest))
+	return c.IfNotExists && hasCode(err, client.CodeExists)
 }
 
 // isGone reports whether a failed delete counts as success. It does if --if-exists is set, and the

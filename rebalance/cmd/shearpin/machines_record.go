@@ -16,10 +16,6 @@ type recordReplacementCommand struct {
 
 func (c *recordReplacementCommand) run(s streams) int {
 	return c.ask(s, func(ctx context.Context, api *client.Client) error {
-		err := api.SetReplacement(ctx, cluster.Replacement{Unfinished: !c.Finished})
-		if c.Finished && hasCode(err, client.CodeNotFound) { // a manager before 1.2 keeps no record
-			return nil
-		}
-		return err
+		return api.SetReplacement(ctx, cluster.Replacement{Unfinished: !c.Finished})
 	})
 }

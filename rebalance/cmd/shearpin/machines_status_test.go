@@ -61,7 +61,6 @@ func TestTheAdviceForAManagerThatDoesNotLeadFollowsItsObstacle(t *testing.T) {
 		{"no", client.ObstacleRetired, true, false},
 		{"no", client.ObstacleStore, false, true},
 		{misleading, client.ObstacleOther, false, false},
-		{"this manager does not lead: the store is unavailable, since 10:00:00", "", false, true}, // as 1.2 says it
 	} {
 		dir := folderFor(t, func(w http.ResponseWriter, _ *http.Request) {
 			refusal := &client.Problem{Code: client.CodeNotLeader, Text: c.text, Obstacle: c.obstacle}

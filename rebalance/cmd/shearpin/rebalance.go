@@ -80,9 +80,6 @@ func (c *rebalanceCommand) validate() error {
 	if err != nil {
 		return badFlag("--plan", c.Plan, err.Error())
 	}
-	if c.plan != nil {
-		c.plan.Warning = "" // a manager of release 0.8 would refuse the field
-	}
 	return nil
 }
 

@@ -20,7 +20,7 @@ func (c *reportsCommand) run(s streams) int {
 	if c.ID == "" {
 		var incidents []cluster.Incident
 		return call(&c.managerFlags, s, func(api *client.Client, ctx context.Context) (_ []rebalance.Report, err error) {
-			if incidents, err = api.Incidents(ctx); err != nil && !hasCode(err, client.CodeNotFound) { // an older manager has no incidents
+			if incidents, err = api.Incidents(ctx); err != nil {
 				return nil, err
 			}
 			return api.Reports(ctx)

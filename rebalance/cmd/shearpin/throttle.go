@@ -1,7 +1,6 @@
 package main
 
 import (
-	"cmp"
 	"context"
 
 	"github.com/shearpin/shearpin/rebalance"
@@ -34,15 +33,6 @@ func (c *throttleCommand) run(s streams) int {
 		case edit.MovesPerNode != nil && edit.BytesPerSecond != nil:
 			return api.SetThrottle(ctx, rebalance.Throttle{MovesPerNode: *edit.MovesPerNode, BytesPerSecond: *edit.BytesPerSecond})
 		}
-		now, err := api.EditThrottle(ctx, edit)
-		if !hasCode(err, client.CodeNotFound) { // a manager before 1.2 can only replace both limits
-			return now, err
-		}
-		if now, err = api.Throttle(ctx); err != nil {
-			return now, err
-		}
-		now.MovesPerNode = *cmp.Or(edit.MovesPerNode, &now.MovesPerNode)
-		now.BytesPerSecond = *cmp.Or(edit.BytesPerSecond, &now.BytesPerSecond)
-		return api.SetThrottle(ctx, now)
+		return api.EditThrottle(ctx, edit)
 	}, (*console.Console).Throttle)
 }

@@ -152,8 +152,7 @@ func (c *usersListCommand) run(s streams) int {
 
 func (c *usersAddCommand) run(s streams) int {
 	return c.withPassword(c.passwordFlags, s, func(ctx context.Context, api *client.Client, password string) (cluster.Users, error) {
-		roles := users.Canonical(c.Role) // managers before 1.2 know only one spelling
-		all, refusal := api.AddUser(ctx, cluster.NewUser{Name: c.Name, Roles: roles, Password: password})
+		all, refusal := api.AddUser(ctx, cluster.NewUser{Name: c.Name, Roles: c.Role, Password: password})
 		if !c.mayExist(refusal) {
 			return all, refusal
 		}
@@ -163,7 +162,7 @@ func (c *usersAddCommand) run(s streams) int {
 			return cluster.Users{}, cmp.Or(err, refusal)
 		}
 		var found differences
-		found.compare("the roles", fmt.Sprint(existing.Roles), fmt.Sprint(roles))
+		found.compare("the roles", fmt.Sprint(existing.Roles), fmt.Sprint(users.Canonical(c.Role)))
 		if err := found.refusal("user " + c.Name); err != nil {
 			return cluster.Users{}, err
 		}

@@ -21,8 +21,8 @@ import (
 // request is the content of [RequestFile].
 type request struct {
 	Stop
-	// IsLocked means that the caller holds the lock on the folder. Callers before 1.2 take no lock,
-	// and don't set this field.
+	// IsLocked means that the caller holds the lock on the folder. A caller that can't get the lock
+	// goes on without it.
 	IsLocked bool `json:"locked,omitempty"`
 }
 

@@ -47,8 +47,7 @@ type Answer struct {
 	// Queued says what the handover is waiting for.
 	Queued string `json:"queued,omitempty"`
 	// Kind repeats the [Kind] of the request to stop, to confirm that the leader has understood it.
-	// It is empty if the leader or the agent is older than 1.1. Those releases assume that the
-	// engine will stop whatever the answer.
+	// A caller with release 1.3 warns if it is missing.
 	Kind Kind `json:"kind,omitempty"`
 }
 
@@ -69,10 +68,6 @@ type Call struct {
 	Kind      Kind
 	// OnQueued is called with each new reason why the handover has to wait.
 	OnQueued func(reason string)
-	// OnUnchecked is called once if the call asks for [Permission], but the leader or the agent is
-	// too old to support that. The leader still moves the node's actives away, but doesn't check
-	// whether it is safe to stop the engine.
-	OnUnchecked func()
 	// AgentDone is a channel that is closed when the agent stops. The call then fails, because no
 	// answer can arrive.
 	AgentDone <-chan struct{}
@@ -224,10 +219,6 @@ func (w *waiter) read(id string) {
 		return
 	}
 	w.last, w.heard = next, time.Now()
-	if w.OnUnchecked != nil && w.Kind == Permission && next.ID == w.own.ID && next.Kind != w.Kind {
-		w.OnUnchecked()
-		w.OnUnchecked = nil
-	}
 	if reason := printable.Line(next.Queued); reason != "" && reason != w.queued {
 		w.queued = reason
 		if w.OnQueued != nil {

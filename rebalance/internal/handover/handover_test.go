@@ -146,22 +146,6 @@ func TestACallGetsItsAnswerEvenIfAnotherHasReadItFirst(t *testing.T) {
 	})
 }
 
-func TestACallLearnsThatAnOlderReleaseIgnoresItsKind(t *testing.T) {
-	for answered, want := range map[Kind]int{Permission: 0, Certain: 1} {
-		synctest.Test(t, func(t *testing.T) {
-			r, result, warnings := NewRelay(""), make(chan error), 0
-			call := Call{Kind: Permission, OnUnchecked: func() { warnings++ }}
-			go func() { result <- call.Ask(t.Context(), r) }()
-			for _, isFinal := range []bool{false, false, true} {
-				actortest.Elapse(time.Second)
-				require.NoError(t, r.Deliver(Answer{ID: r.Mark().ID, Kind: answered, Final: isFinal}))
-			}
-			require.NoError(t, <-result)
-			assert.Equal(t, want, warnings)
-		})
-	}
-}
-
 // A process that is killed only loses its locks.
 func TestACallForPermissionEndsWithItsCaller(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
@@ -183,7 +167,7 @@ func TestACallForPermissionEndsWithItsCaller(t *testing.T) {
 		unlock()
 
 		require.NoError(t, put(r, RequestFile, left.Stop))
-		assert.Equal(t, left.Deadline, NewRelay(dir).Mark().Deadline, "release 1.1 takes no lock")
+		assert.Equal(t, left.Deadline, NewRelay(dir).Mark().Deadline, "the caller has no lock")
 	})
 }
 

@@ -17,7 +17,7 @@ import "time"
 // preStop hook, which can't prevent the stop.
 type Kind string
 
-// The kinds of stop. Releases before 1.1 only know the first.
+// The kinds of stop.
 const (
 	Certain    Kind = ""
 	Advisory   Kind = "advisory"
@@ -34,7 +34,6 @@ type Stop struct {
 	// coming outage as a planned restart even if the handover fails, and delays an automatic
 	// failover.
 	BySystemd bool `json:"certain,omitempty"`
-	// Kind says whether the leader can prevent the stop. It was added in release 1.1. With an older
-	// agent or leader, every stop is treated as [Certain].
+	// Kind says whether the leader can prevent the stop.
 	Kind Kind `json:"kind,omitempty"`
 }

@@ -58,7 +58,6 @@ func TestDecisionsAboutAMarkedNode(t *testing.T) {
 	}{
 		{func(*facts, *memory) {}, "the handover of a [{b orders [0]} {c orders [1]}]"},
 		{func(f *facts, _ *memory) { f.Nodes[1].Problem = cluster.NodeFull }, "the handover of a [{c orders [0 1]}]"},
-		{func(f *facts, _ *memory) { f.Nodes[2].HasOldAgent = true }, "older than 0.9: c"},
 		{func(f *facts, _ *memory) { f.Conflicts = []string{"orders"} }, "are in conflict"},
 		{func(f *facts, _ *memory) { f.Leaving.Nodes = []string{"a"} }, "the handover of a"},
 		{func(f *facts, _ *memory) { f.KnowsDamage = false }, "has not been read"},

@@ -61,15 +61,12 @@ func (f *facts) hasTurn(name string, last *decision) bool {
 // handoverRefusal returns why a stopping node's vbuckets can't be moved away at all, or nil. These
 // reasons are unlikely to go away soon, so the node isn't kept waiting.
 func (f *facts) handoverRefusal(n node) error {
-	old := f.names(func(n node) bool { return n.HasOldAgent })
 	isKnownNotUp := !n.up() && !n.isUnchecked()
 	switch {
 	case !handsOver(f.Settings):
 		return errors.New("handovers are off: they need automatic failover with hand_over and add_back_after")
 	case isKnownNotUp:
 		return fmt.Errorf("%s is not up", n.Name)
-	case len(old) > 0: // their engines could stop during the moves, without asking first
-		return fmt.Errorf("some agents are older than 0.9: %s", strings.Join(old, ", "))
 	case f.Maintenance:
 		return errors.New("a maintenance window is open")
 	}

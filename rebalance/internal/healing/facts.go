@@ -14,7 +14,6 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/nodes"
 	"github.com/shearpin/shearpin/rebalance/internal/orchestrator"
 	"github.com/shearpin/shearpin/rebalance/internal/remote"
-	"github.com/shearpin/shearpin/rebalance/internal/remote/wire"
 	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
@@ -38,7 +37,6 @@ func (s *Service) gatherFacts(ctx context.Context, now time.Time, g *goal) (*fac
 		n := node{
 			Node: s.Health.Node(m.Name), Heard: s.Health.LastHeard(m.Name),
 			HasAgent: m.Agent != "", Connected: peer.State == remote.Connected,
-			HasOldAgent: s.Agents.Lacks(m.Name, wire.HandoverRequest),
 		}
 		isActive := m.Membership == cluster.Active
 		n.Loading = !isActive && f.Expects(m.Name) && s.Warmups.Of(m.Name) != ""

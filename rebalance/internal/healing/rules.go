@@ -136,8 +136,6 @@ type node struct {
 	// the node is stopping, which was written less than [restartTime] ago. The engine may not have
 	// stopped yet, may be off, or may already be back.
 	InRestartWindow bool
-	// HasOldAgent means that the node's agent is older than 0.9, and so can't announce a stop.
-	HasOldAgent bool
 }
 
 // isSuspect reports whether a node has a problem that a failover would solve. Wrong credentials

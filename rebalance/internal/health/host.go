@@ -2,7 +2,6 @@ package health
 
 import (
 	"fmt"
-	"strings"
 	"time"
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
@@ -50,8 +49,7 @@ type Report struct {
 	// Stop is set if a program on the machine has announced that it is about to stop the node's
 	// engine.
 	Stop handover.Stop `json:"stop,omitzero"`
-	// Expiring lists the machine's certificates that expire within two weeks. Agents before 1.3
-	// don't report it.
+	// Expiring lists the machine's certificates that expire within two weeks.
 	Expiring []cluster.CertificateExpiry `json:"expiring,omitempty"`
 }
 
@@ -66,14 +64,6 @@ type reading struct {
 // offset that fits that interval, so that a slow answer is never taken for a wrong clock.
 func (r reading) clockOffset() time.Duration {
 	return max(r.Time.Sub(r.answered), 0) + min(r.Time.Sub(r.asked), 0)
-}
-
-// hasFewFiles reports whether the report's problem is about the engine's limit on open files.
-func (r reading) hasFewFiles() bool {
-	if r.ProblemKind == "" { // an agent before 1.3 only sends the text
-		return strings.Contains(r.Problem, "raise the hard limit on open files")
-	}
-	return r.ProblemKind == hoststat.FewFiles
 }
 
 // DiskSpace returns the file system with the least room among those that hold the node's buckets.

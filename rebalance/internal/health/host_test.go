@@ -132,15 +132,3 @@ func TestFullDiskIsDetectedOnNodeWithoutBuckets(t *testing.T) {
 		assert.Equal(t, want, m.nodes["n1"].Problem)
 	}
 }
-
-func TestTheKindOfAProblemDecidesWhetherItIsAboutOpenFiles(t *testing.T) {
-	const words = "its engine may only have 1024 open files; raise the hard limit on open files (ulimit -Hn, or nofile) to 200000"
-	for report, want := range map[hoststat.Report]bool{
-		{Problem: "other words", ProblemKind: hoststat.FewFiles}: true,
-		{Problem: words, ProblemKind: hoststat.OtherProblem}:     false,
-		{Problem: words}:         true, // as 1.2 reports it
-		{Problem: "other words"}: false,
-	} {
-		assert.Equal(t, want, reading{Report: Report{Report: report}}.hasFewFiles(), report)
-	}
-}

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/util/hoststat"
 	"github.com/shearpin/shearpin/rebalance/internal/util/printable"
 	"github.com/shearpin/shearpin/rebalance/internal/util/timing"
 )
@@ -395,7 +396,7 @@ func (m *machine) handleMeasurement(name string, r reading) {
 	}
 	n.Machine = Machine{Reported: true, Memory: r.Memory, Disk: r.Disk, ClockOffset: r.clockOffset(), Problem: r.Problem}
 	n.Machine.Lookups, n.Machine.Unwritable = r.Lookups, printable.Line(r.Unwritable)
-	n.Machine.FewFiles = r.hasFewFiles()
+	n.Machine.FewFiles = r.ProblemKind == hoststat.FewFiles
 	n.Machine.HasUsers, n.Machine.LacksUsers = r.HasUsers, r.LacksUsers
 	if len(r.Expiring) > 0 {
 		n.Machine.expiring = &r.Expiring

@@ -148,8 +148,8 @@ func (t *Tracker) Decided(
 	// If the chain changes, mark each replica that is behind the new active as out of sync. It may
 	// lack durable writes that a former chain member acknowledged.
 	//
-	// This is for the sake of older releases, which may manage the bucket next. Unlike this
-	// release, they don't remember the chain's former members.
+	// Remembering that member only says that the replica might lack such writes, which is a risk
+	// that a failover may be told to take. Here the seqnos show that the replica is behind.
 	for _, node := range after.Replicas() {
 		if !before.Equal(after) && t.inSync(Key{vb, node}) && answers[node].Copies[vb].Complete < answers[active.Node].Copies[vb].Complete {
 			t.setGap(Key{vb, node}, Gap{Since: earlier(t.inSyncUntil(before.Active()), t.inSyncUntil(node))})

@@ -13,10 +13,6 @@ import (
 )
 
 // record is the stored form of [facts], whose fields explain what the values mean.
-//
-// Release 0.6 added the keys voters_epoch, departed and emptied. Release 0.7 added load, addr and
-// unadmitted, release 0.8 refused, undecided and branched, and release 0.9 purged and all_branches.
-// A release that doesn't know a key drops it when it writes the record.
 type record struct {
 	Schema int `json:"schema"`
 	// UUID is the bucket's UUID, so that a new bucket of the same name ignores the record. It has
@@ -24,11 +20,8 @@ type record struct {
 	UUID string `json:"uuid"`
 	// Noted is the time of the last poll whose results were stored.
 	Noted time.Time `json:"noted"`
-	// Epoch and VotersEpoch both hold [facts].epoch. Epoch is only written for releases before 0.6.
-	//
-	// Those releases drop VotersEpoch when they rewrite the record. So a missing VotersEpoch tells
-	// [Tracker.CheckEpoch] that such a release has managed the bucket.
-	Epoch       uint64 `json:"epoch,omitempty"`
+	// VotersEpoch holds [facts].epoch. If it is missing, [Tracker.CheckEpoch] assumes that the
+	// bucket's chains have changed unrecorded.
 	VotersEpoch uint64 `json:"voters_epoch,omitempty"`
 
 	Nodes map[string]nodeRecord `json:"nodes,omitempty"`
@@ -45,8 +38,8 @@ type record struct {
 // nodeRecord is the stored form of the facts about one node.
 type nodeRecord struct {
 	branchSummary
-	// Load describes the bucket's last known [incarnation] on the node. It is nil in records from
-	// release 0.6.
+	// Load describes the bucket's last known [incarnation] on the node. It is nil if the record
+	// predates incarnations.
 	Load *incarnation `json:"load,omitempty"`
 	// Unadmitted holds, by vbucket, the seqno that each restarted active had on disk at startup:
 	// see [facts].unadmitted. It is ignored if Load is nil.
@@ -62,11 +55,10 @@ type group struct {
 	Node   string    `json:"node"`
 	Since  time.Time `json:"since,omitzero"`
 	Forgot bool      `json:"forgot,omitempty"`
-	// Undecided stores [Gap].Undecided. Older releases drop this field, which is safe: they keep
-	// assuming that the copy has lost writes, instead of waiting for evidence that it hasn't.
+	// Undecided stores [Gap].Undecided.
 	Undecided bool `json:"undecided,omitempty"`
-	// Excluded stores [Gap].Excluded. Don't reuse the JSON keys "covered" and "sealed": early
-	// releases wrote them with a weaker meaning.
+	// Excluded stores [Gap].Excluded. Don't reuse the JSON keys "covered" and "sealed": old records
+	// have them with a weaker meaning.
 	Excluded bool `json:"fenced,omitempty"`
 	// VBuckets lists the vbuckets of the copies as ranges, each with its first and its last
 	// vbucket.
@@ -76,8 +68,8 @@ type group struct {
 // untracked is appended to the UUID in the stored record while [facts].tracking is false, which
 // means that the bucket can't have any data yet.
 //
-// The suffix makes older releases ignore the record. They assume that any bucket with a record has
-// data, and would treat copies that don't exist yet as lost.
+// A record with the plain UUID means that the bucket has data, so copies that don't exist yet would
+// count as lost.
 const untracked = "/untracked"
 
 // TakeRecord returns the record to store for a bucket, or nil if nothing has changed. If storing it
@@ -97,7 +89,7 @@ func (t *Tracker) TakeRecord(uuid string) ([]byte, error) {
 		}
 	}
 	r := record{
-		Schema: store.SchemaVersion, UUID: uuid, Noted: t.noted, Epoch: t.epoch, VotersEpoch: t.epoch,
+		Schema: store.SchemaVersion, UUID: uuid, Noted: t.noted, VotersEpoch: t.epoch,
 		Nodes: map[string]nodeRecord{}, Gaps: grouped(t.gaps), Departed: grouped(departed), Losses: t.losses, Inherited: t.inherited,
 		Purged: recordOfPurges(t.purges),
 	}

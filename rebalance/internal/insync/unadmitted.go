@@ -1,11 +1,9 @@
 package insync
 
 import (
-	"maps"
 	"slices"
 
 	"github.com/shearpin/shearpin/dcp/mcbp"
-	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
@@ -36,24 +34,6 @@ func (t *Tracker) Compared(key Key) {
 	_, was := t.unadmitted[key]
 	t.dirty = t.dirty || was
 	delete(t.unadmitted, key)
-}
-
-// LoadedUnknown returns, by node, the restarted actives that have data, but whose high seqno at
-// startup is reported as 0. Old agents report 0 if they can't find that seqno, so the caller has to
-// read it from the engine.
-func (t *Tracker) LoadedUnknown(answers map[string]workercmd.Copies) map[string][]uint16 {
-	unknown := map[string][]uint16{}
-	for name, answer := range answers {
-		if t.isSameIncarnation(name, answer) {
-			continue
-		}
-		for _, vb := range slices.Sorted(maps.Keys(answer.Loaded)) {
-			if answer.Loaded[vb] == 0 && answer.Copies[vb].HighSeqno > 0 {
-				unknown[name] = append(unknown[name], vb)
-			}
-		}
-	}
-	return unknown
 }
 
 // noteUnadmitted records the seqno that each of a node's actives had on disk at startup, for

@@ -2,13 +2,13 @@ package janitor
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"time"
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/nodes"
-	"github.com/shearpin/shearpin/rebalance/internal/remote"
 	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 	"github.com/shearpin/shearpin/rebalance/store"
@@ -65,7 +65,7 @@ func (j *Janitor) Prune(ctx context.Context, doc store.BucketDoc, node string, v
 		p.Log.With("part", "janitor", "bucket", doc.Name).Warn("unreadable_documents_deleted", "node", node,
 			"documents", *saved.Pruned, "keys", saved.Folder)
 	} else if err == nil {
-		err = remote.ErrOldAgent
+		err = errors.New("the answer doesn't say how many were deleted")
 	}
 	if err != nil {
 		return &cluster.NodeError{Node: node, Err: fmt.Errorf("deleting its unreadable documents: %w", err)}

@@ -2,7 +2,6 @@ package janitor
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"strings"
 	"time"
@@ -13,7 +12,6 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/diverged"
 	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
 	"github.com/shearpin/shearpin/rebalance/internal/nodes"
-	"github.com/shearpin/shearpin/rebalance/internal/remote"
 	"github.com/shearpin/shearpin/rebalance/internal/stall"
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 	"github.com/shearpin/shearpin/rebalance/store"
@@ -67,8 +65,6 @@ func (s saver) send(ctx context.Context, node string, request workercmd.Save) (s
 		return err
 	})
 	switch {
-	case errors.Is(err, remote.ErrOldAgent):
-		err = fmt.Errorf("%w: %w", diverged.ErrCannotSave, err)
 	case saved.Nowhere && hasAgent:
 		err = fmt.Errorf("%w: the agent has no state file, and so no folder to save the changes in", diverged.ErrCannotSave)
 	case saved.Nowhere:

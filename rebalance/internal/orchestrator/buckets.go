@@ -19,7 +19,6 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/health"
 	"github.com/shearpin/shearpin/rebalance/internal/nodes"
 	"github.com/shearpin/shearpin/rebalance/internal/planner"
-	"github.com/shearpin/shearpin/rebalance/internal/remote/wire"
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
 	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 	"github.com/shearpin/shearpin/rebalance/store"
@@ -397,7 +396,7 @@ func (c *Control) sendEdit(ctx context.Context, doc store.BucketDoc, edit cluste
 	}
 	for _, node := range failed.Failed {
 		c.Creator.PushSettings(doc.Name, node.Node)
-		if engineconn.NotOffered(node) || errors.As(node, new(*wire.UnknownRequest)) {
+		if engineconn.NotOffered(node) {
 			refusals = append(refusals, fmt.Sprintf("%s still has the old settings: %v", node.Node, node.Err))
 		} else {
 			waiting = append(waiting, node.Node)

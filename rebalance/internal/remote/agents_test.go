@@ -92,45 +92,28 @@ func TestAnUnchangedAnswerIsNotSentAgain(t *testing.T) {
 	})
 }
 
-func TestLacksReportsFeatureMissingFromOlderAgent(t *testing.T) {
-	for want, features := range map[bool][]string{false: wire.Features, true: {wire.ExchangeRequest}} {
-		withFeatures(t, features, func(t *testing.T, w *world) {
-			require.NoError(t, w.Start(t.Context(), "orders", "n1"))
-			w.agents["n1"].on("query", func(wire.Request) (any, error) { return workercmd.Copies{}, nil })
-			require.NoError(t, (<-w.ask("orders", "n1", workercmd.Query{})).Err, "the agent is connected")
-			assert.Equal(t, want, w.Lacks("n1", wire.EphemeralFeature))
-			assert.False(t, w.Lacks("without an agent", wire.EphemeralFeature))
-		})
-	}
-}
-
 // Only queries in the exchange limit the size of their answer.
 func TestOnlyPollsOfIdleBucketsUseTheExchange(t *testing.T) {
 	small, large := workercmd.Copies{Admits: true}, workercmd.Copies{Wanted: map[uint16]string{1: strings.Repeat("n", maxShortValue)}}
-	for features, want := range map[*[]string][]bool{
-		&wire.Features:         {false, false, true, true, false, false, true, false},
-		{wire.ExchangeRequest}: {false, false, false, false, false, false, false},
-	} {
-		withFeatures(t, *features, func(t *testing.T, w *world) {
-			var copies workercmd.Copies
-			var limited []bool
-			w.agents["n1"].on("query", func(r wire.Request) (any, error) {
-				limited = append(limited, r.MaxValue > 0)
-				return copies, nil
-			})
-			require.NoError(t, w.Start(t.Context(), "orders", "n1"))
-			for _, copies = range []workercmd.Copies{small, small, small, {}, small, small, large} {
-				answer := <-w.ask("orders", "n1", workercmd.Query{})
-				require.NoError(t, answer.Err)
-				assert.Equal(t, copies, answer.Value)
-			}
-			assert.Equal(t, want, limited)
+	within(t, func(t *testing.T, w *world) {
+		var copies workercmd.Copies
+		var limited []bool
+		w.agents["n1"].on("query", func(r wire.Request) (any, error) {
+			limited = append(limited, r.MaxValue > 0)
+			return copies, nil
 		})
-	}
+		require.NoError(t, w.Start(t.Context(), "orders", "n1"))
+		for _, copies = range []workercmd.Copies{small, small, small, {}, small, small, large} {
+			answer := <-w.ask("orders", "n1", workercmd.Query{})
+			require.NoError(t, answer.Err)
+			assert.Equal(t, copies, answer.Value)
+		}
+		assert.Equal(t, []bool{false, false, true, true, false, false, true, false}, limited)
+	})
 }
 
 func TestAFrozenEngineGetsOnlyOnePollThatCannotBeCancelled(t *testing.T) {
-	withFeatures(t, wire.Features, func(t *testing.T, w *world) {
+	within(t, func(t *testing.T, w *world) {
 		var limited atomic.Int64
 		thawed := make(chan struct{})
 		require.NoError(t, w.Start(t.Context(), "orders", "n1"))

@@ -16,52 +16,37 @@ import (
 	"github.com/shearpin/shearpin/supervisor"
 )
 
-// ErrOldAgent means that an agent does not know a request.
-var ErrOldAgent = errors.New("the agent runs an older release and must be upgraded first")
-
-// callOptional sends a request that older agents don't support, and returns [ErrOldAgent] for such
-// an agent. It fails at once if the agent has never been reached, or has refused this manager.
-func (ag *Agents) callOptional(ctx context.Context, node, request string, args, answer any) error {
+// callIfConnected sends a request to a node's agent. It fails at once if the agent has never been
+// reached, or has refused this manager.
+func (ag *Agents) callIfConnected(ctx context.Context, node, request string, args, answer any) error {
 	p := ag.peer(node)
 	if p == nil {
 		return ErrNoAgent
 	}
-	switch s := p.currentSession(); {
-	case s == nil:
+	if p.currentSession() == nil {
 		return errNoSession
-	case !slices.Contains(s.Features, request):
-		return ErrOldAgent
 	}
 	return p.publicError(p.call(ctx, request, "", args, answer))
-}
-
-// Lacks reports whether a node's agent is connected, and runs a release that lacks feature.
-func (ag *Agents) Lacks(node, feature string) bool {
-	p := ag.peer(node)
-	if p == nil {
-		return false
-	}
-	s := p.currentSession()
-	return s != nil && !slices.Contains(s.Features, feature)
 }
 
 // Probe asks the agent of witness to connect to the engine of node, and reports whether
 // that engine is gone.
 func (ag *Agents) Probe(ctx context.Context, witness, node string) (gone bool, err error) {
 	var answer wire.Probed
-	err = ag.callOptional(ctx, witness, wire.ProbeRequest, wire.Probe{Node: node}, &answer)
+	err = ag.callIfConnected(ctx, witness, wire.ProbeRequest, wire.Probe{Node: node}, &answer)
 	return answer.Gone, err
 }
 
 // AnswerStop tells a node's agent how the leading manager has answered the node's request for a
 // handover, which the node makes before it stops.
 func (ag *Agents) AnswerStop(ctx context.Context, node string, a handover.Answer) error {
-	return ag.callOptional(ctx, node, wire.HandoverRequest, a, new(struct{}))
+	return ag.callIfConnected(ctx, node, wire.HandoverRequest, a, new(struct{}))
 }
 
-// TellStalls tells a node's agent which disks the manager knows to have stalled.
+// TellStalls tells a node's agent which disks the manager knows to have stalled. An agent with
+// release 1.3 refuses this request.
 func (ag *Agents) TellStalls(ctx context.Context, node string, stalls backlog.Stalls) error {
-	return ag.callOptional(ctx, node, wire.StallsRequest, stalls, new(struct{}))
+	return ag.callIfConnected(ctx, node, wire.StallsRequest, stalls, new(struct{}))
 }
 
 // ErrUsersUnmanaged means that an agent cannot change the users of its engine.
@@ -70,7 +55,7 @@ var ErrUsersUnmanaged = errors.New("its agent does not manage the engine's users
 // SetUsers sends accounts to a node's engine, and waits until they are in effect.
 func (ag *Agents) SetUsers(ctx context.Context, node string, users wire.Users) error {
 	var answer wire.UsersSet
-	err := ag.callOptional(ctx, node, wire.UsersRequest, users, &answer)
+	err := ag.callIfConnected(ctx, node, wire.UsersRequest, users, &answer)
 	if answer.Unmanaged {
 		return ErrUsersUnmanaged
 	}
@@ -80,8 +65,8 @@ func (ag *Agents) SetUsers(ctx context.Context, node string, users wire.Users) e
 // EngineLog returns the end of the log of a node's engine. It is not an error if the node's agent
 // can't provide one.
 func (ag *Agents) EngineLog(ctx context.Context, node string, size int) (tail wire.LogTail, err error) {
-	err = ag.callOptional(ctx, node, wire.LogRequest, wire.Log{Bytes: size}, &tail)
-	if errors.Is(err, ErrNoAgent) || errors.Is(err, ErrOldAgent) {
+	err = ag.callIfConnected(ctx, node, wire.LogRequest, wire.Log{Bytes: size}, &tail)
+	if errors.Is(err, ErrNoAgent) {
 		return wire.LogTail{Absent: err.Error()}, nil
 	}
 	return tail, err
@@ -89,7 +74,7 @@ func (ag *Agents) EngineLog(ctx context.Context, node string, size int) (tail wi
 
 // Save asks a node's agent to write the changes of diverged copies to files on its machine.
 func (ag *Agents) Save(ctx context.Context, node string, what workercmd.Save) (saved workercmd.Saved, err error) {
-	err = ag.callOptional(ctx, node, wire.SaveRequest, what, &saved)
+	err = ag.callIfConnected(ctx, node, wire.SaveRequest, what, &saved)
 	return saved, err
 }
 
@@ -98,10 +83,7 @@ func (ag *Agents) Save(ctx context.Context, node string, what workercmd.Save) (s
 // can still report one that hangs.
 const treeLimit = 2 * time.Second
 
-var (
-	errNoSession = errors.New("the agent is not connected")
-	errNoTree    = errors.New("the agent runs an older release, which cannot report its supervision tree")
-)
+var errNoSession = errors.New("the agent is not connected")
 
 // Trees asks all agents for their supervision trees, sorted by node. If an agent does not answer,
 // its tree only has an ID and Err.
@@ -110,10 +92,7 @@ func (ag *Agents) Trees(ctx context.Context) []supervisor.Node {
 	defer cancel()
 	return forEach(ag, func(p *peer) (tree supervisor.Node) {
 		var branches []wire.Branch
-		err := ag.callOptional(ctx, p.node, wire.TreeRequest, nil, &branches)
-		if errors.Is(err, ErrOldAgent) {
-			err = errNoTree
-		}
+		err := ag.callIfConnected(ctx, p.node, wire.TreeRequest, nil, &branches)
 		if err == nil {
 			tree = wire.DecodeTree(branches, p.Errors)
 		} else {

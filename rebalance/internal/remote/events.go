@@ -152,20 +152,13 @@ func (es *eventStream) read(ctx context.Context, s *session) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	orders := newExchange(ctx, first)
-	name := wire.EventsRequest
-	out := io.Reader(bytes.NewReader(first))
-	if slices.Contains(s.Features, wire.ExchangeRequest) {
-		name, out = wire.ExchangeRequest, orders
-	}
-	body, err := es.peer.open(ctx, es.peer.control, name, out)
+	body, err := es.peer.open(ctx, es.peer.control, wire.ExchangeRequest, orders)
 	if err != nil {
 		return err
 	}
 	defer func() { _ = body.Close() }()
-	if name == wire.ExchangeRequest {
-		s.orders.Store(orders)
-		defer s.orders.Store(nil)
-	}
+	s.orders.Store(orders)
+	defer s.orders.Store(nil)
 	lines := bufio.NewScanner(body)
 	lines.Buffer(nil, maxLine)
 	lines.Split(wholeLines)

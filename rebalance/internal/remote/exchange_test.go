@@ -41,13 +41,9 @@ type withMap struct {
 
 func (m withMap) Detach() (rest any, attachment []byte) { return withMap{}, []byte(m.Map) }
 
-func TestOnlyAgentsThatAcceptAttachmentsGetThem(t *testing.T) {
-	for want, features := range map[string][]string{
-		`publish orders {"map":"large"}`: {wire.ExchangeRequest}, `publish orders {}`: wire.Features,
-	} {
-		withFeatures(t, features, func(t *testing.T, w *world) {
-			require.NoError(t, w.Call(t.Context(), "n1", "publish", "orders", withMap{"large"}, nil))
-			assert.Contains(t, w.agents["n1"].log(), want)
-		})
-	}
+func TestAnAttachmentIsSentOutsideTheJSON(t *testing.T) {
+	within(t, func(t *testing.T, w *world) {
+		require.NoError(t, w.Call(t.Context(), "n1", "publish", "orders", withMap{"large"}, nil))
+		assert.Contains(t, w.agents["n1"].log(), `publish orders {}`)
+	})
 }

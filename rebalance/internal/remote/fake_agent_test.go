@@ -38,7 +38,6 @@ var codecs = &errdata.Codecs{
 // fakeAgent answers as the test configures it, and records the requests.
 type fakeAgent struct {
 	node, instance string
-	features       []string
 
 	// goesOn means that it executes the next request too, and answers both.
 	goesOn atomic.Bool
@@ -144,8 +143,7 @@ func (a *fakeAgent) ServeHTTP(w http.ResponseWriter, request *http.Request) {
 		return
 	}
 	answers := make(chan []byte)
-	switch name {
-	case wire.ExchangeRequest:
+	if name == wire.ExchangeRequest {
 		go func() {
 			for order := (wire.Order{Request: r}); orders.Decode(&order) == nil; order = (wire.Order{Request: r}) {
 				go func() {
@@ -156,8 +154,6 @@ func (a *fakeAgent) ServeHTTP(w http.ResponseWriter, request *http.Request) {
 				}()
 			}
 		}()
-		fallthrough
-	case wire.EventsRequest:
 		a.serveEvents(w, request, r, answers)
 		return
 	}
@@ -207,7 +203,7 @@ func (a *fakeAgent) handle(name string, r wire.Request) (any, error) {
 		a.until, a.cluster = time.Now().Add(lease), r.Cluster
 		return wire.Welcome{
 			ClockMS: clock(), Node: a.node, Instance: a.instance, Session: a.session, Protocol: 1,
-			Features: a.features, Buckets: a.buckets, Event: uint64(len(a.events)),
+			Features: wire.Features, Buckets: a.buckets, Event: uint64(len(a.events)),
 		}, nil
 	}
 	if r.Cluster != a.cluster {
@@ -298,20 +294,13 @@ type world struct {
 	uuid   atomic.Pointer[string]
 }
 
-// within runs a test in virtual time, with agents of the last release and of this one. All
-// goroutines must have ended afterwards.
+// within runs a test in virtual time. All goroutines must have ended afterwards.
 func within(t *testing.T, test func(t *testing.T, w *world)) {
-	t.Helper()
-	withFeatures(t, nil, test)
-	withFeatures(t, wire.Features, test)
-}
-
-func withFeatures(t *testing.T, features []string, test func(t *testing.T, w *world)) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
 		system := actors.NewSystem(actors.Options{Logger: slog.New(slog.DiscardHandler)})
 		w := &world{agents: map[string]*fakeAgent{
-			"n1": {node: "n1", carried: 100, features: features}, "n2": {node: "n2", carried: 100, features: features},
+			"n1": {node: "n1", carried: 100}, "n2": {node: "n2", carried: 100},
 		}}
 		w.uuid.Store(new("uuid"))
 		bus := actors.NewBus[dcp.Event]()

@@ -360,7 +360,7 @@ func (p *peer) post(ctx context.Context, s *session, r *request) (wire.Answer, e
 		return orders.ask(ctx, outgoing{r.name, request, r.args})
 	}
 	request.Packed = true
-	if r.steady && orders != nil && slices.Contains(s.Features, wire.MaxValueFeature) { // so the polls of all idle buckets share a write
+	if r.steady && orders != nil { // so the polls of all idle buckets share a write
 		limited := request
 		limited.MaxValue = maxShortValue
 		answer, err := orders.ask(ctx, outgoing{r.name, limited, r.args})
@@ -369,7 +369,7 @@ func (p *peer) post(ctx context.Context, s *session, r *request) (wire.Answer, e
 		}
 	}
 	args := r.args
-	if large, ok := args.(wire.Detachable); ok && slices.Contains(s.Features, wire.AttachmentsFeature) {
+	if large, ok := args.(wire.Detachable); ok {
 		args, request.Attachment = large.Detach()
 	}
 	return p.roundTrip(ctx, p.orders, r.name, outgoing{Request: p.withSender(s, request), Args: args})

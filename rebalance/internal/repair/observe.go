@@ -71,9 +71,6 @@ func (r *run) observe(ctx context.Context, asked time.Time, answers map[string]w
 			in.Successors[uint16(vb)] = node
 		}
 	}
-	if in.Answers, err = r.correctLoaded(ctx, answers); err != nil {
-		return err
-	}
 	if in.Newest, err = r.ageOfFiles(ctx, in.Answers); err != nil {
 		return err
 	}
@@ -101,45 +98,6 @@ func (r *run) observe(ctx context.Context, asked time.Time, answers map[string]w
 		t.Observe(in)
 		r.result.CatchingUp = t.CatchingUp()
 	})
-}
-
-// correctLoaded returns the nodes' answers, corrected for a flaw in agents before release 1.3.
-//
-// For each restarted active, an agent reports the last seqno that was in the copy's file, which it
-// reads from the copy's first checkpoint. If the engine has already replaced that checkpoint, an
-// old agent reports 0. The copy would then seem to share no history with its replicas.
-// correctLoaded uses the seqno of the newest failover log entry instead, as later agents do in
-// [engineconn.LoadedSeqnos].
-//
-// It fails if a node stops answering meanwhile. The uncorrected answer must not be used instead,
-// because the [insync.Tracker] keeps the seqnos from a node's first answer after a restart.
-func (r *run) correctLoaded(ctx context.Context, answers map[string]workercmd.Copies) (map[string]workercmd.Copies, error) {
-	var unknown map[string][]uint16
-	if err := r.peek(ctx, r.doc, func(t *insync.Tracker) { unknown = t.LoadedUnknown(answers) }); err != nil || len(unknown) == 0 {
-		return answers, err
-	}
-	corrected, failed := engineconn.Each(slices.Sorted(maps.Keys(unknown)), func(node string) (workercmd.Copies, error) {
-		answer := answers[node]
-		answer.Loaded = maps.Clone(answer.Loaded)
-		histories, err := r.readHistories(ctx, node, unknown[node])
-		for i, vb := range unknown[node] {
-			history := histories[i]
-			if len(history.Entries) == 0 {
-				continue
-			}
-			if history.Load != answer.Load || history.Entries[0].UUID != answer.Copies[vb].UUID {
-				return answer, engineconn.ErrRestarted
-			}
-			answer.Loaded[vb] = history.Entries[0].Seqno
-		}
-		return answer, err
-	})
-	if len(failed) > 0 {
-		return nil, engineconn.NodesError("query", failed)
-	}
-	answers = maps.Clone(answers)
-	maps.Copy(answers, corrected)
-	return answers, nil
 }
 
 // ageOfFiles helps to detect nodes that were restarted with older data files. It asks

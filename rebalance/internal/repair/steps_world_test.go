@@ -646,11 +646,6 @@ func (m *machine) copies(now time.Time) workercmd.Copies {
 	answer := workercmd.Copies{Admits: m.admits, Load: m.incarnationID(), Copies: map[uint16]workercmd.Copy{}}
 	if !m.admits && m.state == mcbp.VBucketActive {
 		answer.Loaded = map[uint16]uint64{0: uint64(m.loaded)}
-		// After a crash, any change may displace the first checkpoint. An older agent then reports
-		// 0.
-		if m.history[1] == m.loaded && m.high() > uint64(m.loaded) {
-			answer.Loaded[0] = 0
-		}
 	}
 	if m.state != mcbp.VBucketMissing {
 		vbCopy := workercmd.Copy{

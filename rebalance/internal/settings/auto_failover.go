@@ -12,7 +12,7 @@ import (
 // are zero in both get their defaults.
 func MergeAutoFailover(s, others cluster.AutoFailoverSettings) cluster.AutoFailoverSettings {
 	yes := func(given, other *bool) *bool { return new(*cmp.Or(given, other, new(true))) }
-	var handOver *bool // false is omitted, because a manager of release 0.8 refuses the field
+	var handOver *bool // it stays nil if handovers are off, which callers rely on
 	if *cmp.Or(s.HandOver, others.HandOver, new(false)) {
 		handOver = new(true)
 	}

@@ -127,8 +127,7 @@ func WithDefaults(b cluster.BucketConfig) cluster.BucketConfig {
 	return b
 }
 
-// WithoutDefaults clears every setting that has its default value. What remains is what would be
-// lost under a release before 0.8, because those releases don't store these settings.
+// WithoutDefaults clears every setting that has its default value.
 func WithoutDefaults(b cluster.BucketSettings) cluster.BucketSettings {
 	for _, s := range table {
 		if s.IsDefault(b) {

@@ -301,10 +301,10 @@ func (s *Service) behindLostList() (behind map[string]string) {
 }
 
 // isUnmanaged reports whether err means that the manager has no way to set a node's users. The node
-// has no agent, or its agent is too old, or isn't configured to manage users. Retrying won't help
-// until that changes.
+// has no agent, or its agent isn't configured to manage users. Retrying won't help until that
+// changes.
 func isUnmanaged(err error) bool {
-	return errors.Is(err, remote.ErrUsersUnmanaged) || errors.Is(err, remote.ErrOldAgent) || errors.Is(err, remote.ErrNoAgent)
+	return errors.Is(err, remote.ErrUsersUnmanaged) || errors.Is(err, remote.ErrNoAgent)
 }
 
 // BeforeClients sends the list of users to a node that is about to serve clients. Client traffic

@@ -4,7 +4,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strings"
 
 	"github.com/shearpin/shearpin/dcp/mcbp"
 )
@@ -13,15 +12,9 @@ import (
 
 // IsUnreadable reports whether a node has ended a stream because it couldn't read its file.
 func IsUnreadable(err error) bool {
-	if ended, ok := errors.AsType[*EndedError](err); ok {
-		return ended.Reason == mcbp.EndBackfillFailed
-	}
-	return err != nil && strings.Contains(err.Error(), unreadableBefore13)
+	ended, ok := errors.AsType[*EndedError](err)
+	return ok && ended.Reason == mcbp.EndBackfillFailed
 }
-
-// unreadableBefore13 is the text of the [EndedError] for an unreadable file. Agents before 1.3 only
-// pass on this text, and not the error's type.
-const unreadableBefore13 = "the node ended the stream: backfill failed"
 
 // SkipsUnreadable reports whether engines of a version skip a document that they can't read, and
 // end the stream as if it were complete (MB-62727). Other engines end the stream with an error.

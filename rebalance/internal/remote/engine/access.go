@@ -38,7 +38,7 @@ type Copy struct {
 	VB     uint16
 	End    uint64
 	Values bool
-	// OnlyKeys is as in [kv.DCPOpen]. Agents before 1.0 ignore it.
+	// OnlyKeys is as in [kv.DCPOpen].
 	OnlyKeys bool
 }
 

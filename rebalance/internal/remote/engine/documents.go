@@ -16,8 +16,7 @@ const (
 	// copies being read at once.
 	pageSize   = 1000
 	maxReaders = 16
-	// noMorePages is a special page number: asking for this page closes the reader. Agents before
-	// 1.1 refuse that request, and keep the reader until it times out.
+	// noMorePages is a special page number: asking for this page closes the reader.
 	noMorePages = 0
 )
 
@@ -26,8 +25,6 @@ const (
 type reader struct {
 	next func() (verify.Document, error, bool)
 	end  func()
-	// packs is [Question].Packed.
-	packs bool
 
 	mu sync.Mutex
 	// number is the number of the page that was sent last. That page is kept, so that it can be
@@ -52,7 +49,6 @@ func (e *Engine) documents(ctx context.Context, bucket string, q Question) (any,
 		if err != nil {
 			return nil, err
 		}
-		r.packs = q.Packed
 		more, err := r.nextPage()
 		if err != nil || !more {
 			r.end()
@@ -137,7 +133,7 @@ func (r *reader) nextPage() (more bool, err error) {
 		if err != nil || !found {
 			return false, err
 		}
-		r.last.add(d, r.packs)
+		r.last.add(d)
 	}
 	return true, nil
 }

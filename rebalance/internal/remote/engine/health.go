@@ -8,14 +8,12 @@ import (
 	"log/slog"
 	"net"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"github.com/shearpin/shearpin/actors/task"
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/health"
-	"github.com/shearpin/shearpin/rebalance/internal/remote/wire"
 	"github.com/shearpin/shearpin/rebalance/internal/util/printable"
 	"github.com/shearpin/shearpin/rebalance/internal/util/resolve"
 )
@@ -318,8 +316,6 @@ type remoteHealth struct {
 	done    chan struct{}
 	end     context.CancelFunc
 	waiting task.Group
-	// oldAgent means that the agent can't report on its machine.
-	oldAgent atomic.Bool
 }
 
 // connect waits until the engine has answered. An open connection alone proves nothing, because the
@@ -396,11 +392,7 @@ func (h *remoteHealth) Usage(ctx context.Context, buckets []string) (usage map[s
 }
 
 func (h *remoteHealth) Machine(ctx context.Context) (report *health.Report, err error) {
-	if h.oldAgent.Load() {
-		return nil, nil // no report
-	}
 	err = h.call(ctx, h.node, "health_machine", "", Question{}, &report)
-	h.oldAgent.Store(errors.As(err, new(*wire.UnknownRequest)))
 	return report, err
 }
 

@@ -10,39 +10,18 @@ import (
 // page is a part of a copy's documents. Reader identifies the reader in the request for the next
 // page, and is 0 on the last page.
 type page struct {
-	Reader    uint64     `json:"reader,omitempty"`
-	Documents []document `json:"documents,omitempty"`
-	// Packed replaces Documents if the manager asks for the packed form. Encoding and decoding JSON
-	// objects costs the manager and the agent as much CPU time as reading the copy costs the
-	// engine. In the packed form, each document consists of [packedFields] varints, followed by its
-	// key. The last varint is the length of the key.
+	Reader uint64 `json:"reader,omitempty"`
+	// Packed has the documents. JSON objects would cost the manager and the agent as much CPU time
+	// as reading the copy costs the engine. Each document consists of [packedFields] varints,
+	// followed by its key. The last varint is the length of the key.
 	Packed []byte `json:"packed,omitempty"`
-}
-
-// document is a [verify.Document] with a binary key.
-type document struct {
-	Key     []byte `json:"k"`
-	Deleted bool   `json:"d,omitempty"`
-	Seqno   uint64 `json:"s"`
-	CAS     uint64 `json:"c,omitempty"`
-	Rev     uint64 `json:"r,omitempty"`
-	Flags   uint32 `json:"f,omitempty"`
-	Expires uint32 `json:"e,omitempty"`
-	Value   uint64 `json:"v,omitempty"`
 }
 
 const packedFields = 8
 
 var errPage = errors.New("the agent's list of documents is malformed")
 
-func (p *page) add(d verify.Document, packs bool) {
-	if !packs {
-		p.Documents = append(p.Documents, document{
-			Key: []byte(d.Key), Deleted: d.Deleted, Seqno: d.Seqno, CAS: d.CAS,
-			Rev: d.Rev, Flags: d.Flags, Expires: d.Expiration, Value: d.Value,
-		})
-		return
-	}
+func (p *page) add(d verify.Document) {
 	var deleted uint64
 	if d.Deleted {
 		deleted = 1
@@ -54,15 +33,9 @@ func (p *page) add(d verify.Document, packs bool) {
 	p.Packed = append(p.Packed, d.Key...)
 }
 
-// documents decodes the page's documents, from either the field Documents or the field Packed.
+// documents decodes the page's documents.
 func (p *page) documents() ([]verify.Document, error) {
 	all := make([]verify.Document, 0, pageSize)
-	for _, d := range p.Documents {
-		all = append(all, verify.Document{
-			Key: string(d.Key), Deleted: d.Deleted, Seqno: d.Seqno, CAS: d.CAS,
-			Rev: d.Rev, Flags: d.Flags, Expiration: d.Expires, Value: d.Value,
-		})
-	}
 	for rest := p.Packed; len(rest) > 0; {
 		var f [packedFields]uint64
 		for i := range f {

@@ -55,8 +55,7 @@ type Question struct {
 	// connection to the engine or, in a request for documents, an open [reader].
 	Connection uint64   `json:"connection,omitempty"`
 	Buckets    []string `json:"buckets,omitempty"`
-	// Name is, despite its name, the address of the engine that the agent should contact. The
-	// requests of package released use it for other things, such as a bucket's name.
+	// Name is, despite its name, the address of the engine that the agent should contact.
 	Name string `json:"name,omitempty"`
 	// The remaining fields are for reading documents.
 	VB       uint16 `json:"vb,omitempty"`
@@ -64,8 +63,7 @@ type Question struct {
 	Values   bool   `json:"values,omitempty"`
 	Page     uint64 `json:"page,omitempty"`
 	OnlyKeys bool   `json:"only_keys,omitempty"`
-	// Packed asks for the documents in the compact binary form of [page].Packed. Agents before 1.1
-	// ignore it.
+	// Packed is always set, because an agent with release 1.3 only fills in [page].Packed if it is.
 	Packed bool `json:"packed,omitempty"`
 }
 

@@ -57,10 +57,6 @@ func (s *server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		http.Error(w, err.Error(), status)
 		return
 	}
-	if name == wire.EventsRequest {
-		s.stream(ctx, w, request, &outbox{})
-		return
-	}
 	answer := s.answer(ctx, name, request, r.RemoteAddr)
 	if answer == nil {
 		http.Error(w, context.Cause(ctx).Error(), http.StatusServiceUnavailable)

@@ -34,7 +34,6 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/handover"
 	"github.com/shearpin/shearpin/rebalance/internal/health"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/engine"
-	"github.com/shearpin/shearpin/rebalance/internal/remote/released"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/transport"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/wire"
 	"github.com/shearpin/shearpin/rebalance/internal/util/errdata"
@@ -371,7 +370,6 @@ func (s *serverProcess) open(c *actors.Context) error {
 		wire.HandoverRequest: change(h.answerStop),
 	}
 	maps.Copy(requests, s.engine.Handlers())
-	maps.Copy(requests, released.Requests(s.engine))
 	for _, bucket := range h.pool.Buckets(h.Node) {
 		if h.pool.Worker(bucket, h.Node) == nil {
 			_, _ = h.pool.Stop(c.Ctx(), bucket, h.Node) // the bucket stopped with the previous supervisor, but is still listed

@@ -528,11 +528,12 @@ func (r reader) Flush()                         {}
 
 // events reads the events after a number, line by line. The channel is closed at their end.
 func (m *manager) events(ctx context.Context, after uint64) <-chan string {
-	return m.exchange(ctx, wire.EventsRequest, after, strings.NewReader(""))
+	noOrders, _ := io.Pipe()
+	return m.exchange(ctx, after, noOrders)
 }
 
 // exchange is like events, but also sends orders.
-func (m *manager) exchange(ctx context.Context, name string, after uint64, orders io.Reader) <-chan string {
+func (m *manager) exchange(ctx context.Context, after uint64, orders io.ReadCloser) <-chan string {
 	args, err := json.Marshal(wire.Events{After: after})
 	require.NoError(m.t, err)
 	r := m.request
@@ -541,9 +542,12 @@ func (m *manager) exchange(ctx context.Context, name string, after uint64, order
 	require.NoError(m.t, err)
 	out, in := io.Pipe()
 	go func() {
-		request := httptest.NewRequestWithContext(ctx, http.MethodPost, "/v1/"+name,
+		request := httptest.NewRequestWithContext(ctx, http.MethodPost, "/v1/"+wire.ExchangeRequest,
 			io.MultiReader(strings.NewReader(string(body)+"\n"), orders))
-		request.ContentLength = int64(len(body))
+		request.Body = struct {
+			io.Reader
+			io.Closer
+		}{request.Body, orders}
 		m.server.ServeHTTP(reader{httptest.NewRecorder(), in}, request)
 		_ = in.Close()
 	}()
@@ -596,7 +600,7 @@ func TestCommandsAreAnsweredInTheEventStream(t *testing.T) {
 		slow := make(chan struct{})
 		a.engine.slow[7] = slow
 		orders, in := io.Pipe()
-		lines := m.exchange(t.Context(), wire.ExchangeRequest, 0, orders)
+		lines := m.exchange(t.Context(), 0, orders)
 		for vb := range uint16(3) {
 			name, args, err := wire.EncodeCommand(activate(3, 7+vb))
 			require.NoError(t, err)

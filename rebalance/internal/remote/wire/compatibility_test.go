@@ -22,8 +22,8 @@ import (
 // requests has the arguments and answers of the requests that are not commands.
 var requests = map[string][]any{
 	HelloRequest: {Hello{}, Welcome{}}, BeatRequest: {Beat{}, Report{}},
-	EventsRequest: {Events{}, Event{}}, DirectoryRequest: {Directory{}},
-	StartRequest: {Start{}, Started{}}, EndRequest: {End{}, Ended{}},
+	DirectoryRequest: {Directory{}},
+	StartRequest:     {Start{}, Started{}}, EndRequest: {End{}, Ended{}},
 	RecordsRequest: {Records{}, Record{}}, CountRequest: {Count{}}, NodeRequest: {NodeChange{}},
 	ExchangeRequest: {Order{}}, TreeRequest: {End{}, Branch{}},
 	RecallRequest: {End{}, Mirror{}}, MirrorRequest: {Mirror{}},
@@ -36,6 +36,7 @@ var requests = map[string][]any{
 // Managers and agents of neighbouring releases talk to each other.
 func TestMessagesOfOlderReleasesCanBeDecoded(t *testing.T) {
 	messages := []wiretest.Message{wiretest.Of("request", Request{}), wiretest.Of("answer", Answer{})}
+	messages = append(messages, wiretest.Of("events", Events{}), wiretest.Of("events_answer", Event{})) // lines of an exchange
 	source, err := os.ReadFile("request.go")
 	require.NoError(t, err)
 	for _, constant := range regexp.MustCompile(`Request += "(\w+)"`).FindAllStringSubmatch(string(source), -1) {

@@ -10,7 +10,6 @@ import (
 // Records asks for a [Record] of each bucket.
 type Records struct {
 	// Brief asks the agent to omit each replication's log of recent events (its flight recorder).
-	// Older agents ignore this field.
 	Brief bool `json:"brief,omitempty"`
 }
 

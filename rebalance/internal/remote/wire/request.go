@@ -36,7 +36,7 @@ type Request struct {
 	// Packed allows the agent to answer a command in the form of [Pack].
 	Packed bool `json:"packed,omitempty"`
 	// MaxValue, unless 0, limits the size in bytes of the value in the answer to a read. A larger
-	// value is omitted, and only its digest is returned. The agent must support [MaxValueFeature].
+	// value is omitted, and only its digest is returned.
 	MaxValue int `json:"max_value,omitempty"`
 	// Bucket is the bucket that a command is for.
 	Bucket string          `json:"bucket,omitempty"`
@@ -56,8 +56,8 @@ const AttachmentMark = 0
 // Detachable is implemented by request arguments that contain a large payload, which the agent
 // passes on to its engine unchanged. Detach separates that payload from the rest of the arguments.
 //
-// If the agent has [AttachmentsFeature], the manager sends the payload as raw bytes after the
-// request's JSON. So the manager needn't encode the payload, and the agent needn't parse it.
+// The manager sends the payload as raw bytes after the request's JSON. So the manager needn't
+// encode the payload, and the agent needn't parse it.
 type Detachable interface {
 	Detach() (rest any, attachment []byte)
 }
@@ -118,9 +118,8 @@ func (t Term) String() string { return fmt.Sprintf("%d.%d", t.Generation, t.Revi
 
 // The requests that are not commands, with the types of their arguments and answers.
 const (
-	HelloRequest  = "hello"  // Hello, Welcome
-	BeatRequest   = "beat"   // Beat, Report
-	EventsRequest = "events" // Events; the answer is a stream of lines, each an Event
+	HelloRequest = "hello" // Hello, Welcome
+	BeatRequest  = "beat"  // Beat, Report
 	// ExchangeRequest carries requests and events on one long-lived HTTP stream. The manager sends
 	// an Events value, and then one Order per line. The agent responds with its events, mixed with
 	// lines that each hold an Order's ID and its answer.
@@ -147,22 +146,13 @@ const (
 	LeaveRequest     = "leave"     // none; the agent ends all replications and leaves the cluster
 )
 
-// AttachmentsFeature means that an agent accepts a [Request].Attachment.
-const AttachmentsFeature = "attachments"
-
-// MaxValueFeature means that an agent obeys [Request].MaxValue.
-const MaxValueFeature = "max_value"
-
-// EphemeralFeature means that an agent supports ephemeral buckets. Such a bucket has no disk, so
-// its persisted seqnos never advance, which an older agent would take for a stalled disk. An agent
-// with this feature reports the bucket's copies as fully persisted instead.
-const EphemeralFeature = "ephemeral"
-
-// Features are the requests and capabilities that were added after the first release with agents.
+// Features are the requests and capabilities that managers and agents announce to each other. A
+// manager with release 1.3 uses none of them unless the agent lists it. The last four are those
+// that 1.3 lacks.
 var Features = []string{
 	ExchangeRequest, TreeRequest, ProbeRequest, UsersRequest, LogRequest,
-	SaveRequest, AttachmentsFeature, MaxValueFeature, EphemeralFeature, HandoverRequest, ArmRequest, StallsRequest,
-	RecallRequest, MirrorRequest,
+	SaveRequest, "attachments", "max_value", "ephemeral", HandoverRequest,
+	ArmRequest, StallsRequest, RecallRequest, MirrorRequest,
 }
 
 // Log asks for the end of the engine's log, up to a size in bytes.
@@ -233,7 +223,7 @@ type Welcome struct {
 	Features []string `json:"features,omitempty"`
 	// Engine is the address at which the agent reaches its KV engine.
 	Engine string `json:"engine,omitempty"`
-	// User is the name with which the agent logs in to engines. Older agents leave it empty.
+	// User is the name with which the agent logs in to engines.
 	User string `json:"user,omitempty"`
 	// Buckets lists the buckets whose replications and worker are running.
 	Buckets []string `json:"buckets,omitempty"`
@@ -315,7 +305,7 @@ type Started struct {
 // End stops the replications and the worker of a bucket. Nothing is sent to the node.
 type End struct{}
 
-// Ended is the answer to [End]. Older agents leave it empty.
+// Ended is the answer to [End].
 type Ended struct {
 	Confirmed workercmd.Confirmed `json:"confirmed,omitempty"`
 }

@@ -210,10 +210,6 @@ func (j *Job) fetchSettings(ctx context.Context) (s *settings, storeBackup []byt
 func settingsIn(status client.Status) *settings {
 	s := &settings{Cluster: status.Cluster, Saved: time.Now().UTC(), unknown: status.UnknownBuckets}
 	for _, b := range status.Buckets {
-		if b.Kind == cluster.Persistent { // the default, which a manager of release 0.6 would refuse as an unknown field
-			b.Kind = ""
-		}
-		b.BucketSettings = defaults.WithoutDefaults(b.BucketSettings) // likewise, for a manager before 0.8
 		s.Buckets = append(s.Buckets, bucket{
 			UUID: b.UUID, Compaction: b.Compaction, Bucket: defaults.Merge(client.Bucket{Name: b.Name}, b),
 		})

@@ -124,13 +124,7 @@ func (j *Job) markUnfinished(ctx context.Context, mark cluster.Restoring) (err e
 	if mark.Folder, err = filepath.Abs(j.Folder); err != nil {
 		return err
 	}
-	err = j.Manager.SetRestoring(ctx, mark)
-	// A 0.6 manager rejects the request if mark.Folder is set, so retry without that field.
-	if refused, ok := errors.AsType[*client.Problem](err); ok && refused.Code == client.CodeBadRequest {
-		mark.Folder = ""
-		return j.Manager.SetRestoring(ctx, mark)
-	}
-	return err
+	return j.Manager.SetRestoring(ctx, mark)
 }
 
 func (j *Job) source(b plannedBucket) backup.Source {
@@ -355,7 +349,7 @@ func (j *Job) adapt(b *plannedBucket, status cluster.Status, filled []string) {
 			}
 			// If the backup has no value for a setting, the restore resets that setting to its
 			// default. Warn about that, because the original bucket may not have had the default:
-			// releases before 0.8 didn't save these settings at all.
+			// the oldest backups lack these settings.
 			if s.Tracked && s.In(b.Bucket) == "" && (s.Changes || !slices.Contains(filled, b.Name)) {
 				j.Warn(fmt.Sprintf("%q gets %s %s instead of %s, because the backup has no other value", b.Name, s.Name, saved, actual))
 			}

@@ -76,12 +76,8 @@ func (c *Console) failover(f client.Failover, ifNoBuckets, bucketFormat string) 
 		for _, loss := range b.Losses {
 			c.Step("  " + loss.String())
 		}
-		if b.NotDurable > 0 && f.Warning != "" {
+		if b.NotDurable > 0 {
 			c.Step("  until the next rebalance, keys with a pending durable write can't be read")
-		} else if b.NotDurable > 0 { // from a manager of release 0.8
-			c.Step(fmt.Sprintf("  until the next rebalance, durable writes to %s are impossible, "+
-				"and keys with a pending durable write can't be read",
-				trouble.Count(b.NotDurable, "vbucket")))
 		}
 		c.list(groupByCause(f.Problems[b.Name], f.Held[b.Name]))
 	}

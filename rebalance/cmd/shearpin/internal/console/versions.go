@@ -33,16 +33,5 @@ func versions(s client.Status) string {
 	return text
 }
 
-// versionOf returns the version to display for the release string that a manager or an agent has
-// reported.
-//
-// Releases before 0.8 reported no usable version, and are shown as "0.7 or older". Their managers
-// reported nothing, and their agents reported what the go command had recorded, such as "(devel)"
-// or "v0.0.0-...".
-func versionOf(release string) string {
-	version, isOurs := strings.CutPrefix(release, "shearpin ")
-	if version == "" || (isOurs && (strings.HasPrefix(version, "(") || strings.HasPrefix(version, "v0.0.0-"))) {
-		return "0.7 or older"
-	}
-	return version
-}
+// versionOf returns the version to display for the release that a manager or an agent has reported.
+func versionOf(release string) string { return strings.TrimPrefix(release, "shearpin ") }

@@ -81,7 +81,7 @@ func expiringOf(standbys []etcd.Standby) (all []client.ManagerCertificate) {
 	for _, s := range standbys {
 		var own []cluster.CertificateExpiry
 		if json.Unmarshal([]byte(s.Expiring), &own) != nil {
-			continue // nothing expires, or the standby is older than 1.3
+			continue // nothing expires
 		}
 		for _, e := range own {
 			all = append(all, client.ManagerCertificate{CertificateExpiry: e, Manager: s.Name})

@@ -68,9 +68,6 @@ func (m *Manager) startStandby(ctx context.Context, log *slog.Logger) error {
 type obstacle struct {
 	// kind is one of the values of the Obstacle field in [client.Problem]. Empty means
 	// ObstacleOther.
-	//
-	// Only the text for ObstacleOther may be reworded, because clients older than release 1.3
-	// recognise the other kinds by their texts.
 	kind  string
 	text  string
 	since time.Time

@@ -12,10 +12,8 @@ import (
 // roster is the leader's view of the managers: which ones are running, and which ones the
 // configuration lists. The leader uses it to decide which running managers belong to the cluster.
 type roster struct {
-	// leader is what this manager, the leader, advertises about itself. leaderURL is its URL in the
-	// configured list of managers, or "" if the list doesn't include it.
-	leader    etcd.Profile
-	leaderURL string
+	// leader is what this manager, the leader, advertises about itself.
+	leader etcd.Profile
 	// listed holds the URLs of the managers that the configuration names.
 	listed           []string
 	waiting, retired []etcd.Standby
@@ -32,18 +30,16 @@ func (r roster) classify() (standbys []client.Manager, strays []client.StrayMana
 		stray(s, "its machine was retired")
 	}
 	for _, s := range r.waiting {
-		isListed, isUnverified := slices.Contains(r.listed, s.URL), s.ID == "" && len(r.leader.Retired) > 0
+		isListed := slices.Contains(r.listed, s.URL)
 		switch {
 		case s.URL != "" && len(r.listed) > 0 && !isListed:
 			stray(s, "it is not listed under managers in the leader's configuration, yet it could become the leader")
-		case isListed && isUnverified && r.isTaken(s.URL):
-			stray(s, "a manager of a newer release also has its URL, yet it could become the leader")
 		default:
 			if !isListed { // only name configured URLs, because the page sends its token there
 				s.URL = ""
 			}
 			standbys = append(standbys, client.Manager{
-				Name: s.Name, URL: s.URL, Unfit: s.Unfit, Unverified: isUnverified,
+				Name: s.Name, URL: s.URL, Unfit: s.Unfit,
 				Differs: strings.Join(config.DifferingSettings(r.leader.Settings, s.Settings), ", "),
 			})
 		}
@@ -51,13 +47,6 @@ func (r roster) classify() (standbys []client.Manager, strays []client.StrayMana
 	slices.SortFunc(standbys, func(a, b client.Manager) int { return strings.Compare(a.Name, b.Name) })
 	slices.SortFunc(strays, func(a, b client.StrayManager) int { return strings.Compare(a.Name, b.Name) })
 	return standbys, strays
-}
-
-// isTaken reports whether url belongs to the leader, or to a waiting standby that reports its ID.
-// Standbys from older releases report no ID, and don't count: without an ID, we can't tell whether
-// they have been retired.
-func (r roster) isTaken(url string) bool {
-	return url == r.leaderURL || slices.ContainsFunc(r.waiting, func(s etcd.Standby) bool { return s.URL == url && s.ID != "" })
 }
 
 // missingURLs returns the URLs of the configured managers that aren't running. It returns nil if it

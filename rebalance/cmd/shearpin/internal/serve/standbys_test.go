@@ -1,7 +1,6 @@
 package serve_test
 
 import (
-	"fmt"
 	"log/slog"
 	"net/http"
 	"os"
@@ -12,7 +11,6 @@ import (
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
-	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
 	"github.com/shearpin/shearpin/rebalance/client"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/config"
@@ -100,24 +98,6 @@ func TestRetiredManagerIsListedButNotCounted(t *testing.T) {
 	var metrics strings.Builder
 	require.NoError(t, leader.api.Copy(t.Context(), "/metrics", &metrics))
 	assert.Contains(t, metrics.String(), "\nshearpin_stray_managers 1\n")
-}
-
-func TestARetiredManagerOfAnOlderReleaseIsReported(t *testing.T) {
-	testlong.Only(t)
-	t.Parallel()
-	g := newSeveral(t)
-	leader := g.newMachine("a")
-	leader.retire(g.newMachine("b"))
-	for name, rest := range map[string]string{ // 0.7 announces no ID
-		"elsewhere": `:4"`, "predecessor": `:2"`, "successor": `:2","id":"new"`, "unknown": `:3"`,
-	} {
-		value := fmt.Appendf(nil, `{"name":%q,"url":"http://127.0.0.1%s}`, name, rest)
-		put := &pb.RequestOp_RequestPut{RequestPut: &pb.PutRequest{Key: []byte("/shearpin/test/standbys/" + name), Value: value}}
-		_, err := g.etcd.Txn(t.Context(), &pb.TxnRequest{Success: []*pb.RequestOp{{Request: put}}})
-		require.NoError(t, err)
-	}
-	leader.start()
-	leader.awaitFindings("^manager elsewhere .* is not listed.*; manager predecessor .* also has.*; manager unknown has an older release")
 }
 
 func TestStatusListsManagersWithDifferentSettings(t *testing.T) {

@@ -83,7 +83,7 @@ func (m *Manager) survey(ctx context.Context, etcdStore *etcd.Store) *client.Man
 	// Errors from etcd are ignored here. The check of its members below reports their cause.
 	if waiting, err := etcdStore.Standbys(ctx); err == nil {
 		if retired, err := etcdStore.RetiredManagers(ctx); err == nil {
-			running := roster{leader: m.profile(), leaderURL: now.Leader.URL, listed: file.Managers, waiting: waiting, retired: retired}
+			running := roster{leader: m.profile(), listed: file.Managers, waiting: waiting, retired: retired}
 			now.Standbys, now.Strays = running.classify()
 			m.standbyCertificates.Store(new(expiringOf(waiting)))
 		}

@@ -48,10 +48,6 @@ func unwantedLeaders(m *client.Managers) (found []Finding) {
 			strings.TrimSuffix(s.Name+" at "+s.ClaimedURL, " at "), s.Reason))
 	}
 	for _, s := range m.Standbys {
-		if s.Unverified {
-			found = append(found, findingf(Warning, "manager %s has an older release, so it can't be told from a retired one. "+
-				"Upgrade it, or stop it if its machine was replaced", s.Name))
-		}
 		if s.Differs != "" {
 			found = append(found, findingf(Warning, "manager %s has other settings than the leader: %s. "+
 				"Make their configurations agree, and restart the one that you have changed", s.Name, s.Differs))
