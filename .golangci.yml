@@ -237,10 +237,6 @@ linters:
         text: StartLink
       - linters: [noctx]
         text: net\.Listen must
-      # What was released goes on being used, also where it is deprecated.
-      - path: ^test/compat/
-        linters: [staticcheck]
-        text: SA1019
       # The program's entry point.
       - path: /main\.go$
         linters: [forbidigo]

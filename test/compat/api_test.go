@@ -19,20 +19,18 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-var released = flag.String("released", "", "add what is exported by the release in this folder to testdata/api.txt")
+var released = flag.String("released", "", "replace testdata/api.txt with the names in the manual of the release in this folder")
 
-// Every name that a release exported still exists, with the same type, unless an upgrade step has
-// withdrawn it. A type may have moved, if the old name is an alias of it.
-func TestExportedNamesAreKept(t *testing.T) {
+// Every name that the last release's manual shows still exists, with the same type, unless an
+// upgrade step has withdrawn it. A type may have moved, if the old name is an alias of it.
+func TestTheNamesInTheManualAreKept(t *testing.T) {
 	t.Parallel()
 	const file = "testdata/api.txt"
 	text, err := os.ReadFile(file)
 	require.NoError(t, err)
 	kept := strings.FieldsFunc(string(text), func(r rune) bool { return r == '\n' })
 	if *released != "" {
-		kept = slices.Concat(kept, listAPI(t, *released, kept))
-		slices.Sort(kept)
-		kept = slices.Compact(kept)
+		kept = shownLines(listAPI(t, *released, kept), wordsInManual(t, *released))
 		require.NoError(t, os.WriteFile(file, []byte(strings.Join(kept, "\n")+"\n"), 0o644))
 	}
 	now := map[string]bool{}

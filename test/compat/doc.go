@@ -1,8 +1,8 @@
 // Package compat tests backward compatibility: programs, commands and data from earlier releases
 // must still work as they did.
 //
-//   - testdata/api.txt lists everything that the public packages of the releases exported, with its
-//     type, and testdata/examples.txt what the documentation's examples print.
+//   - testdata/api.txt lists the exported names that the manual of the last release shows, with
+//     their types, and testdata/examples.txt what the documentation's examples print.
 //   - testdata/session holds recorded sessions with the shearpin command: what was typed and sent,
 //     and the exit statuses, HTTP statuses and JSON that came back.
 //   - testdata/stored are archives of what a manager and its nodes had stored; testdata/json are
@@ -19,9 +19,9 @@
 //
 // # Recording
 //
-// To add a release's exported names, use a worktree of that release:
+// To list a release's names, use a worktree of that release:
 //
-//	go test -tags long ./test/compat -run TestExportedNamesAreKept -released ../released
+//	go test -tags long ./test/compat -run TestTheNamesInTheManualAreKept -released ../released
 //
 // Record sessions with the released command, at least twice, so that whatever differs between runs
 // is left out:
