@@ -18,10 +18,7 @@ type Replication struct {
 	Conn int
 }
 
-// Link is the old name of [Replication]. Events embed it under this name, so that their Link field
-// keeps working.
-//
-// Deprecated: use Replication.
+// Link is the name under which events embed a [Replication].
 type Link = Replication
 
 // Name is the replication's DCP connection name.

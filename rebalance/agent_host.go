@@ -147,8 +147,6 @@ type HandOverOptions struct {
 	//
 	// If a problem arises after the handover has begun, the call fails. The active vbuckets that
 	// have already moved are returned to this node once all other nodes of the bucket are up.
-	//
-	// A leader older than release 1.1 ignores this option.
 	AskPermission bool
 }
 

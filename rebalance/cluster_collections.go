@@ -11,7 +11,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/collections"
 )
 
-// Collections returns the scopes of a bucket with their collections, sorted by name. Since 1.1.
+// Collections returns the scopes of a bucket with their collections, sorted by name.
 func (c *Cluster) Collections(ctx context.Context, bucket string) ([]Scope, error) {
 	return ask(ctx, c, func(ctx context.Context) ([]Scope, error) {
 		m, err := c.publisher.Manifest(ctx, bucket)
@@ -40,13 +40,12 @@ func scopesOf(m collections.Manifest) (all []Scope) {
 // SCOPE.COLLECTION, and creates a scope if the name has no dot. It fails with [ErrInvalidSetting]
 // if the name is invalid. If the name is taken, the error matches both [ErrExists] and
 // ErrInvalidSetting. If the bucket or the scope doesn't exist, the error wraps store.ErrNotFound.
-// Since 1.1.
 func (c *Cluster) CreateCollection(ctx context.Context, bucket string, collection Collection) (CollectionChange, error) {
 	return c.changeCollections(ctx, bucket, func(m *collections.Manifest) error { return m.Create(collection.Name, collection.MaxTTL) })
 }
 
 // EditCollection sets the maximum TTL of a collection. If the bucket or the collection doesn't
-// exist, the error wraps store.ErrNotFound. Since 1.1.
+// exist, the error wraps store.ErrNotFound.
 //
 // Engines apply the maximum TTL to replicated documents too, so some changes would make documents
 // expire early in a new replica. Such a change fails with [ErrInvalidSetting]. For example, once a
@@ -58,7 +57,7 @@ func (c *Cluster) EditCollection(ctx context.Context, bucket string, collection 
 
 // DeleteCollection deletes a collection, or a whole scope if the name has no dot. Without
 // [DiscardDocuments] it fails with [ErrDeletionNotConfirmed]. If the bucket, scope or collection
-// doesn't exist, the error wraps store.ErrNotFound. Since 1.1.
+// doesn't exist, the error wraps store.ErrNotFound.
 //
 // Nodes can end up with different versions of a collection, which [Cluster.Status] reports as a
 // conflict. To delete just one version, pass NAME@ID as the name, where ID is that version's

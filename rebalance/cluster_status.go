@@ -137,8 +137,8 @@ const engineLogTimeout = 8 * time.Second
 // engine has marked as user data is redacted. EngineLog waits a few seconds at most.
 //
 // The log is read by the node's agent. It is unavailable if the node has no agent, or if the agent
-// is too old or finds no log in [AgentConfig].EngineFolder. That is not an error: the text is
-// empty, and the second result explains why.
+// finds no log in [AgentConfig].EngineFolder. That is not an error: the text is empty, and the
+// second result explains why.
 func (c *Cluster) EngineLog(ctx context.Context, node string, size int) (text, absent string, err error) {
 	tail, err := ask(ctx, c, func(ctx context.Context) (wire.LogTail, error) {
 		if _, known := c.members.Endpoint(node); !known {

@@ -224,20 +224,3 @@ func Causes(err error) []string { return cluster.Causes(err) }
 func WithOrigin(ctx context.Context, origin Origin) context.Context {
 	return cluster.WithOrigin(ctx, origin)
 }
-
-// Old names.
-type (
-	// KeptCopies is a [DivergedCopies].
-	//
-	// Deprecated: use DivergedCopies.
-	KeptCopies = DivergedCopies
-	// StrayData is an [OrphanedData].
-	//
-	// Deprecated: use OrphanedData.
-	StrayData = OrphanedData
-)
-
-// HeldStray is [HeldOrphaned].
-//
-// Deprecated: use HeldOrphaned.
-const HeldStray = HeldOrphaned

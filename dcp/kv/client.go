@@ -167,7 +167,7 @@ func (c *Client) Transferred() uint64 { return c.transferred.Load() }
 
 // Abandoned returns the number of calls whose callers have given up, for example because their
 // context ended, and that the node has not answered yet. The node may still execute them. The
-// result is 0 once the connection has ended. Since 1.0.
+// result is 0 once the connection has ended.
 func (c *Client) Abandoned() int {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -180,7 +180,7 @@ func (c *Client) Abandoned() int {
 // WaitingSince returns the time since which the client has been waiting to hear from the node. That
 // is the time of the last reply, or the time at which the client last went from idle to having a
 // request outstanding, whichever is later. Requests whose callers have given up count as
-// outstanding. If none is outstanding, it returns the zero time. Since 1.2.
+// outstanding. If none is outstanding, it returns the zero time.
 func (c *Client) WaitingSince() time.Time {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -194,7 +194,7 @@ func (c *Client) WaitingSince() time.Time {
 }
 
 // HasAbandoned reports whether an abandoned call, which the node may still execute, includes a
-// request for key. See [Client.Abandoned]. Since 1.1.
+// request for key. See [Client.Abandoned].
 func (c *Client) HasAbandoned(key string) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -203,7 +203,7 @@ func (c *Client) HasAbandoned(key string) bool {
 
 // Settled returns a channel that is closed once the node has finished every call that has been
 // abandoned so far (see [Client.Abandoned]), or once the connection has ended. Settled makes no
-// request to the node. Since 1.2.
+// request to the node.
 func (c *Client) Settled() <-chan struct{} {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -224,7 +224,7 @@ func (c *Client) settleWhile(isFinished func(*call) bool) {
 	}
 }
 
-// LastAnswer returns when the node last answered any request, or the zero time. Since 1.0.
+// LastAnswer returns when the node last answered any request, or the zero time.
 func (c *Client) LastAnswer() time.Time {
 	c.mu.Lock()
 	defer c.mu.Unlock()

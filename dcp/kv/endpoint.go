@@ -61,7 +61,7 @@ type Endpoint struct {
 	// 0 means [DefaultStepTimeout].
 	StepTimeout time.Duration
 	// SendTimeout is how long a [Client] waits for its socket to take the next 64 KiB, before it
-	// closes the connection. 0 means 30 s. Since 1.1.
+	// closes the connection. 0 means 30 s.
 	SendTimeout time.Duration
 	// BeforeDCP, if set, is called before a DCP connection is opened, with the bucket's statistic
 	// "uuid" as read over that connection. If it returns an error, connecting fails. It must be

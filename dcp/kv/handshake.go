@@ -299,7 +299,7 @@ type DCPOpen struct {
 	// WithoutValues, with the role Producer, has the node send documents without their values.
 	WithoutValues bool
 	// OnlyKeys is like WithoutValues, but the node doesn't even read the values from disk. It may
-	// then omit metadata, and send deletions as mutations. Since 1.0.
+	// then omit metadata, and send deletions as mutations.
 	OnlyKeys bool
 	// RequireTraffic makes opening the connection fail with mcbp.StatusTemporaryFailure if the
 	// bucket doesn't accept client traffic yet. The user needs the SimpleStats privilege for this

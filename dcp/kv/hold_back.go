@@ -9,7 +9,7 @@ import (
 // HoldBack stops the client from pipelining behind a request that may block inside the engine, such
 // as a durable write. Until that request is answered, the client sends nothing but STAT.
 // firstWaiting identifies such requests: given the requests of a call, it returns the index of the
-// first one that may block, or -1. It must not be nil. Since 1.0.
+// first one that may block, or -1. It must not be nil.
 //
 // This works around engine 7.6, which stops reading a socket once a request is queued behind a
 // blocked one. The engine then doesn't notice if the connection is reset, and executes the queued

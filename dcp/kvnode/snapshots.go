@@ -77,7 +77,7 @@ type fragment struct {
 const maxFragment = 4 << 20
 
 // snapshotFile returns the path of the data file of vb's snapshot. The number at the end of the
-// name is the version of the file format, which hasn't changed since release 0.4.
+// name is the version of the file format.
 func (b *bucket) snapshotFile(vb uint16) string {
 	return filepath.Join(b.node.disk.Snapshots(b.name), fmt.Sprint(vb, ".kvnode.1"))
 }

@@ -463,8 +463,8 @@ func (it *item) open(uuid uint64, now time.Time) (*openDocument, mcbp.Status) {
 	}
 	return &openDocument{
 		it: it, section: section, xattrs: subdoc.XattrObject(section), body: body, uuid: uuid, now: now,
-		// Don't rely on the datatype alone. Older releases stored whatever datatype the client
-		// declared, so a document may be JSON without having the JSON flag.
+		// Don't rely on the datatype alone. Old files have whatever datatype the client declared,
+		// so a document may be JSON without having the JSON flag.
 		json: it.datatype&mcbp.DatatypeJSON != 0 || isJSON(body),
 	}, mcbp.StatusSuccess
 }

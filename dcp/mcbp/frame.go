@@ -235,7 +235,7 @@ func (p *Packet) appendInStream(b []byte, id uint16) []byte {
 	return p.encode(b, MagicFramingRequest, framing[:])
 }
 
-// Validate returns an error if [Packet.Append] would panic. Since 1.2.
+// Validate returns an error if [Packet.Append] would panic.
 func (p *Packet) Validate() error { return p.validate(cmp.Or(p.Magic, MagicRequest), p.FramingExtras) }
 
 func (p *Packet) validate(magic Magic, framing []byte) error {

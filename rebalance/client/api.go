@@ -62,7 +62,7 @@ type Started struct {
 	// it, and it can still be found under this ID.
 	Resumes bool `json:"resumes,omitempty"`
 	// Warning has a line for each bucket that will be left with too few copies, and says which
-	// writes will fail. Since 0.9.
+	// writes will fail.
 	Warning string `json:"warning,omitempty"`
 }
 
@@ -217,15 +217,14 @@ type Status struct {
 	Configuration Configuration `json:"configuration"`
 	// Managers is nil unless the store is in etcd.
 	Managers *Managers `json:"managers,omitempty"`
-	// Release is the version of the manager, such as "shearpin 0.8". It is empty if the manager is
-	// older than 0.8.
+	// Release is the version of the manager, such as "shearpin 1.4".
 	Release string `json:"release,omitempty"`
 }
 
 // Managers describes the managers of a cluster, and the etcd cluster that holds their store. The
 // leader checks both every two seconds.
 type Managers struct {
-	// Age is the time since the leader's latest check began. Older releases leave it out.
+	// Age is the time since the leader's latest check began.
 	Age time.Duration `json:"age_ns,omitempty"`
 
 	Leader   Manager   `json:"leader"`
@@ -234,7 +233,7 @@ type Managers struct {
 	Missing int `json:"missing,omitempty"`
 	// MissingURLs lists the configured URLs of the managers that the field Missing counts. It is
 	// empty if they can't be identified, which happens if one of the running managers doesn't know
-	// which URL is its own. It is also empty if the leader is older than release 1.3.
+	// which URL is its own.
 	MissingURLs []string `json:"missing_urls,omitempty"`
 
 	Etcd []EtcdMember `json:"etcd"`
@@ -274,7 +273,6 @@ type Manager struct {
 	Unfit string `json:"unfit,omitempty"`
 	// Differs lists the configuration keys that should be the same on all managers, but have
 	// different values on this standby and on the leader. The keys are separated by commas.
-	// Standbys older than 0.8 are not compared.
 	Differs string `json:"differs,omitempty"`
 }
 
@@ -303,7 +301,7 @@ type Configuration struct {
 	Expiring []string `json:"expiring,omitempty"`
 	// Certificates gives the details of each certificate that has expired, or will expire within
 	// two weeks. This manager's own certificates come first, followed by those of the standbys and
-	// of etcd's members. Since 1.3.
+	// of etcd's members.
 	Certificates []ManagerCertificate `json:"certificates,omitempty"`
 	// Restart lists the keys that have changed since the manager was started, and only take effect
 	// when it restarts.
@@ -366,7 +364,7 @@ type Reloaded struct {
 	// another cluster.
 	Errors []string `json:"errors,omitempty"`
 	// Leader is the name of the manager that has reloaded. It is only set if the store is in etcd,
-	// where there may also be standbys, each with its own file. Since 1.0.
+	// where there may also be standbys, each with its own file.
 	Leader string `json:"leader,omitempty"`
 }
 
@@ -410,8 +408,7 @@ type Problem struct {
 	Unsafe *cluster.UnsafeFailover `json:"unsafe,omitempty"`
 	// Leader is the URL of the leading manager, if the standby that refused the request knows it.
 	Leader string `json:"leader,omitempty"`
-	// Obstacle says why a manager doesn't lead. It is only set with CodeNotLeader. Managers older
-	// than 1.3 don't send it, so the Go client derives it from their Text.
+	// Obstacle says why a manager doesn't lead. It is only set with CodeNotLeader.
 	Obstacle string `json:"obstacle,omitempty"`
 	// Field and Value identify the invalid part of the request. Field is "path" if the manager has
 	// no such route.

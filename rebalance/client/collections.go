@@ -24,8 +24,7 @@ type CollectionDeletion struct {
 	Confirm bool `json:"confirm,omitempty"`
 }
 
-// Collections returns the scopes of a bucket with their collections. Like the requests that change
-// them, it needs a manager of release 1.1 or later.
+// Collections returns the scopes of a bucket with their collections.
 func (c *Client) Collections(ctx context.Context, bucket string) ([]cluster.Scope, error) {
 	return call[[]cluster.Scope](ctx, c, http.MethodGet, path("/buckets", bucket, "collections"), nil)
 }

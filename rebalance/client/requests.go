@@ -98,7 +98,7 @@ func (c *Client) SetRestoring(ctx context.Context, mark cluster.Restoring) error
 
 // SetReplacement records that machines of the cluster are being replaced. Until the record is
 // cleared, the manager refuses any machine that asks for permission to stop its engine. An empty
-// value clears the record. Since 1.2.
+// value clears the record.
 func (c *Client) SetReplacement(ctx context.Context, replacement cluster.Replacement) error {
 	return c.Do(ctx, http.MethodPut, Prefix+"/replacement", replacement, nil)
 }
@@ -191,7 +191,6 @@ func (c *Client) SetThrottle(ctx context.Context, throttle cluster.Throttle) (cl
 }
 
 // EditThrottle is like [Client.SetThrottle], but only replaces the limits that are set in the edit.
-// Since 1.2.
 func (c *Client) EditThrottle(ctx context.Context, edit ThrottleEdit) (cluster.Throttle, error) {
 	return call[cluster.Throttle](ctx, c, http.MethodPatch, "/throttle", edit)
 }
@@ -280,8 +279,7 @@ func (c *Client) CheckFailover(ctx context.Context, request cluster.FailoverRequ
 	return call[Failover](ctx, c, http.MethodPost, "/failover/check", request)
 }
 
-// CheckGracefulFailover is like [Client.CheckFailover], for a graceful failover. Managers before
-// release 0.9 refuse it.
+// CheckGracefulFailover is like [Client.CheckFailover], for a graceful failover.
 func (c *Client) CheckGracefulFailover(ctx context.Context, nodes []string) (Failover, error) {
 	request := FailoverRequest{FailoverRequest: cluster.FailoverRequest{Nodes: nodes}, Graceful: true}
 	return call[Failover](ctx, c, http.MethodPost, "/failover/check", request)
@@ -337,8 +335,7 @@ func (c *Client) EditBucket(ctx context.Context, bucket string, edit cluster.Buc
 	return call[cluster.BucketChange](ctx, c, http.MethodPatch, path("/buckets", bucket), edit)
 }
 
-// CheckBucketEdit returns the warnings that an edit would cause, without applying the edit. It
-// needs a manager of release 0.9 or later.
+// CheckBucketEdit returns the warnings that an edit would cause, without applying the edit.
 func (c *Client) CheckBucketEdit(ctx context.Context, bucket string, edit cluster.BucketEdit) (cluster.BucketChange, error) {
 	return call[cluster.BucketChange](ctx, c, http.MethodPost, path("/buckets", bucket, "check"), edit)
 }

@@ -89,7 +89,6 @@ type AgentConfig struct {
 	AfterAdmission func(ctx context.Context, bucket string)
 	// Expiries returns when the certificates on the agent's machine expire, so that the manager's
 	// status can warn of that. It is called every few seconds, and must not block. It may be nil.
-	// Since 1.3.
 	Expiries func() []CertificateExpiry
 
 	// Release is the version reported to managers, for display only. The default is Shearpin's.

@@ -6,7 +6,7 @@ import (
 	"strings"
 )
 
-// BucketSettings are a bucket's rules for documents and writes. Since 0.8.
+// BucketSettings are a bucket's rules for documents and writes.
 //
 // What an empty field means depends on where the settings are used:
 //
@@ -14,9 +14,6 @@ import (
 //     engines, it selects the value that they use.
 //   - When you edit a bucket, it leaves the setting unchanged.
 //   - In a status, it means that the store has no value for the setting yet.
-//
-// Giving any bucket a non-default value makes the store unreadable to releases before 0.8. So such
-// values are refused while a standby manager runs one of those releases.
 type BucketSettings struct {
 	// MaxTTL is the longest time that a document may live, unless its collection has a limit of its
 	// own. It is a duration, or "none", which is the default.

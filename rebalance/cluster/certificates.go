@@ -7,7 +7,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/util/certchain"
 )
 
-// CertificateExpiry says when a chain of certificates stops being valid. Since 1.3.
+// CertificateExpiry says when a chain of certificates stops being valid.
 type CertificateExpiry struct {
 	// Key is the configuration key that names the certificate chain, such as peer_tls.certificate.
 	Key string `json:"key"`

@@ -2,13 +2,13 @@ package cluster
 
 import "errors"
 
-// Scope is a group of collections in a bucket. Since 1.1.
+// Scope is a group of collections in a bucket.
 type Scope struct {
 	Name        string       `json:"name"`
 	Collections []Collection `json:"collections"`
 }
 
-// Collection is a set of documents in a scope. Since 1.1.
+// Collection is a set of documents in a scope.
 type Collection struct {
 	// Name includes the scope, as in shop.carts.
 	Name string `json:"name"`
@@ -17,7 +17,7 @@ type Collection struct {
 	MaxTTL int64 `json:"max_ttl_seconds"`
 }
 
-// CollectionChange is the result of changing a scope or a collection. Since 1.1.
+// CollectionChange is the result of changing a scope or a collection.
 type CollectionChange struct {
 	// Pending means that the change is stored, but has not reached all nodes yet, because some are
 	// down or refuse it for now.
@@ -25,5 +25,5 @@ type CollectionChange struct {
 }
 
 // ErrDeletionNotConfirmed means that a scope or a collection was not deleted, because the caller
-// did not confirm the loss of its documents with rebalance.DiscardDocuments. Since 1.1.
+// did not confirm the loss of its documents with rebalance.DiscardDocuments.
 var ErrDeletionNotConfirmed = errors.New("this needs confirmation")

@@ -129,7 +129,7 @@ type Config struct {
 	Verify Verification
 	// VerifyInterval is how often the documents of each vbucket's copies are compared in the
 	// background; 0 means never, and a week is recommended. [BucketStatus].Comparison has the
-	// results. Since 0.9.
+	// results.
 	VerifyInterval time.Duration
 	// Throttle slows rebalances down; rebalance.Cluster.SetThrottle changes it.
 	Throttle Throttle

@@ -67,9 +67,9 @@ type SavedChanges struct {
 	// Changes is the number of saved document versions and deletions.
 	Changes int `json:"changes"`
 	// Whole means that entire copies were saved, rather than just their diverged changes. That
-	// happens when an operator replaces those copies with rebalance.Cluster.KeepCopy. Since 0.9.
+	// happens when an operator replaces those copies with rebalance.Cluster.KeepCopy.
 	Whole bool `json:"whole,omitempty"`
-	// Partial means that documents are missing, because a copy was unreadable. Since 1.0.
+	// Partial means that documents are missing, because a copy was unreadable.
 	Partial bool `json:"partial,omitempty"`
 	// Machine is the host name of the machine that Folder is on: the node's machine if the node has
 	// an agent, and otherwise the manager's.
@@ -141,7 +141,7 @@ type DivergedCopies struct {
 	Bucket string
 	// ByVB maps each affected vbucket to the nodes that have a diverged copy of it.
 	ByVB map[uint16][]string
-	// Copies says how far each copy has diverged. It is empty in reports of older releases.
+	// Copies says how far each copy has diverged. It may be empty in an old stored report.
 	Copies Divergence `json:",omitempty"`
 }
 

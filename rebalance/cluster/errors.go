@@ -42,7 +42,7 @@ var (
 	ErrMembersChanging = errors.New("a change of cluster membership is in progress")
 	// ErrExists means that the name of a new node, bucket, user, scope or collection is taken. Such
 	// an error always matches a second sentinel too: [ErrUserExists] for a user, store.ErrConflict
-	// for a bucket, and [ErrInvalidSetting] for a node, scope or collection. Since 1.2.
+	// for a bucket, and [ErrInvalidSetting] for a node, scope or collection.
 	ErrExists = errors.New("already exists")
 	// ErrNoNodesLeft means that a failover or a removal would leave no node that can hold data.
 	ErrNoNodesLeft = errors.New("no node would be left")

@@ -35,10 +35,10 @@ type NodeWarning struct {
 	Node string      `json:"node"`
 	Kind WarningKind `json:"kind"`
 	// Subkind narrows down Kind. For example, a [WarningConfiguration] may have the subkind
-	// [WarningOpenFiles]. It is empty for most warnings. Since 1.3.
+	// [WarningOpenFiles]. It is empty for most warnings.
 	Subkind WarningKind `json:"subkind,omitempty"`
 	// Fingerprint is only set for a WarningCertificate. It identifies the certificate, as in
-	// [CertificateExpiry]. Since 1.3.
+	// [CertificateExpiry].
 	Fingerprint string `json:"fingerprint,omitempty"`
 	// Text describes the warning in a sentence.
 	Text string `json:"text"`
@@ -64,28 +64,26 @@ const (
 	// the node's agent.
 	WarningResolver WarningKind = "resolver"
 	// WarningEngine means that the version of the node's engine has a defect that can lose data.
-	// Since 1.0.
 	WarningEngine WarningKind = "engine"
-	// WarningCompaction means that files keep growing, because their compactions fail. Since 1.1.
+	// WarningCompaction means that files keep growing, because their compactions fail.
 	WarningCompaction WarningKind = "compaction"
 	// WarningFile means that a damaged file may be keeping the node's engine from loading its
 	// buckets. The manager suspects this if loading hasn't finished, and some of the node's vbucket
-	// copies were earlier found to be unreadable or wrong. Since 1.1.
+	// copies were earlier found to be unreadable or wrong.
 	WarningFile WarningKind = "file"
 	// WarningConfiguration means that the node's agent or engine has rejected the configuration it
 	// was given, or that the configuration needs more open files than the engine's limit allows.
 	WarningConfiguration WarningKind = "configuration"
 	// WarningOpenFiles is only used as a Subkind. It marks a WarningConfiguration that is about the
-	// limit on open files. Since 1.3.
+	// limit on open files.
 	WarningOpenFiles WarningKind = "open_files"
 	// WarningCertificate means that a certificate which clients or peers must verify expires within
-	// two weeks, or has just expired. Since 1.3.
+	// two weeks, or has just expired.
 	WarningCertificate WarningKind = "certificate"
 	// WarningUnchecked means that the manager can't check whether new clients can connect, because
 	// the manager has no network route to the port, or lacks the CA to verify its certificate.
-	// Since 1.3.
 	WarningUnchecked WarningKind = "unchecked"
 	// WarningUnpersisted means that a change on the node has been waiting for five minutes or more
-	// to be written to disk. Since 1.3.
+	// to be written to disk.
 	WarningUnpersisted WarningKind = "unpersisted"
 )

@@ -5,7 +5,7 @@ import (
 	"time"
 )
 
-// CopyChoice names the copies to keep, for rebalance.Cluster.KeepCopy. Since 0.9.
+// CopyChoice names the copies to keep, for rebalance.Cluster.KeepCopy.
 type CopyChoice struct {
 	// Node is the node whose copies are to be kept.
 	Node string `json:"node"`
@@ -19,14 +19,11 @@ type CopyChoice struct {
 	//   - The copy to keep has unreadable documents, which will be deleted.
 	//   - The correct documents may be on a node that has left the vbucket's chain. That node's
 	//     copy won't be used.
-	//
-	// Since 1.0.
 	AllowLoss bool `json:"allow_loss,omitempty"`
 }
 
 // DeletedDocuments describes documents that were deleted because they couldn't be read from disk.
 // That happens when an operator chooses to keep a damaged copy, and sets [CopyChoice].AllowLoss.
-// Since 1.1.
 type DeletedDocuments struct {
 	Bucket string `json:"bucket"`
 	// Node is the node whose copies were kept, and from which the documents were deleted.
@@ -52,7 +49,7 @@ var ErrWrongCopy = errors.New("a copy that is known to be wrong is not made acti
 
 // ErrCopiesInDoubt means that a step was refused because the copies of a vbucket differ or are
 // unreadable, and the step could replace a good copy with a bad one. To resolve that, choose the
-// right copy with rebalance.Cluster.KeepCopy. Since 1.0.
+// right copy with rebalance.Cluster.KeepCopy.
 var ErrCopiesInDoubt = errors.New("copies differ or are unreadable")
 
 // ErrChoiceNotConfirmed means that [CopyChoice].Confirm is not set. The error that wraps it says

@@ -23,7 +23,7 @@ type Plan struct {
 	// receive. It leaves out nodes whose usage will not grow.
 	Room []NodeRoom `json:"room,omitempty"`
 	// Warning has a line for each bucket that will be left with too few copies, and says which
-	// writes will fail. Since 0.9.
+	// writes will fail.
 	Warning string `json:"warning,omitempty"`
 }
 

@@ -124,7 +124,7 @@ type FailoverReport struct {
 	Buckets []BucketFailover `json:"buckets"`
 	// Warning has a line for each bucket that is left with too few copies, saying which writes will
 	// fail. It is only set in the report that is returned to the caller of a failover or of its dry
-	// run, not in reports obtained in other ways. Since 0.9.
+	// run, not in reports obtained in other ways.
 	Warning string `json:"warning,omitempty"`
 	// Err says why the failover is incomplete, and is nil if it is complete. If the failover has
 	// failed in several buckets, Err only covers the first. Cause is the result of [Causes] for
@@ -167,7 +167,7 @@ type BucketFailover struct {
 	// unreadable, or it differs from another copy that may be the correct one.
 	//
 	// The failover avoids promoting such a copy if it can. But it won't pick another copy that is
-	// less certain to have all durable writes. Since 1.0.
+	// less certain to have all durable writes.
 	InDoubt []uint16 `json:"in_doubt,omitempty"`
 	// Losses are changes that may have been lost in the failover. The request had
 	// accepted that risk.
@@ -255,7 +255,7 @@ type PossibleLoss struct {
 	// Since is the start of the period from which changes may be missing. It is [Unwatched] (the
 	// Unix epoch) if the start is unknown.
 	//
-	// An earlier release may report the zero time, which means that the period began at about the
+	// An old stored report may have the zero time, which means that the period began at about the
 	// time when the nodes with the data failed or became unreachable.
 	Since time.Time `json:"since,omitzero"`
 	// Found is when the loss was noticed. It is zero if the loss hasn't happened yet, as in the

@@ -60,8 +60,8 @@ type Report struct {
 	// original rebalance.
 	Who    string `json:"who,omitempty"`
 	Reason string `json:"reason,omitempty"`
-	// StoppedBy says who first asked to stop the rebalance, and why. It is nil if the rebalance
-	// has ended for another cause, or if the request had no [Origin]. Since 1.4.
+	// StoppedBy says who first asked to stop the rebalance, and why. It is nil if the rebalance has
+	// ended for another cause, or if the request had no [Origin].
 	StoppedBy *Origin `json:"stopped_by,omitempty"`
 	// Message is the outcome in one sentence.
 	Message string `json:"completion_message"`
@@ -85,7 +85,7 @@ type Report struct {
 	Err   error    `json:"-"`
 	Cause []string `json:"cause"`
 	// LoadError is an engine's reason for refusing to load a bucket, if the rebalance has failed
-	// because of that. Since 1.3.
+	// because of that.
 	LoadError string `json:"load_error,omitempty"`
 	// NodesAdded are the nodes that held no data of these buckets before. NodesRemoved are the
 	// nodes that should hold none afterwards. Both are sorted.
@@ -134,7 +134,7 @@ type BucketReport struct {
 	// It is only set for an ephemeral bucket with the [AutoDelete] policy.
 	//
 	// The estimate is made before the moves start. Counting the evictions when the rebalance ends
-	// would miss some, because engines go on evicting afterwards. Since 0.8.
+	// would miss some, because engines go on evicting afterwards.
 	Evicts uint64 `json:"evicts,omitempty"`
 	// Leftovers are copies that could not be deleted. The janitor deletes them later.
 	Leftovers []string `json:"leftovers,omitempty"`
@@ -142,7 +142,7 @@ type BucketReport struct {
 	// unchanged, so the nodes in those chains still serve the bucket.
 	Aborted []uint16 `json:"aborted,omitempty"`
 	// InDoubt lists the vbuckets that the rebalance did not move to their planned chains, because
-	// their copies have different documents, or have documents that can't be read. Since 1.0.
+	// their copies have different documents, or have documents that can't be read.
 	InDoubt []uint16 `json:"in_doubt,omitempty"`
 	// Steps summarises the duration of each step across all moves, including unfinished moves.
 	Steps map[Step]StepSummary `json:"steps,omitempty"`

@@ -21,7 +21,7 @@ type NodeRoom struct {
 	Needs uint64 `json:"needs_bytes"`
 	Left  uint64 `json:"left_bytes"`
 	// Evicts estimates how many documents this node will delete to make room for the new copies. It
-	// only applies to ephemeral buckets with the [AutoDelete] policy. Since 0.8.
+	// only applies to ephemeral buckets with the [AutoDelete] policy.
 	Evicts uint64 `json:"evicts,omitempty"`
 }
 

@@ -176,7 +176,7 @@ type BucketChange struct {
 	// when it returns.
 	Waiting []string `json:"waiting,omitempty"`
 	// Serving lists those of Waiting that may still be serving a flushed bucket's old documents.
-	// Only a manager with release 1.3 or older sets it. Later ones fail with [ErrMayBeServing].
+	// Only a manager with release 1.3 sets it. This release fails with [ErrMayBeServing] instead.
 	Serving []string `json:"serving,omitempty"`
 	// Limits has warnings about the consequences of the change, such as:
 	//   - restrictions that follow from a new number of replicas, as in [BucketStatus].Limits;

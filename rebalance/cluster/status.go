@@ -38,8 +38,7 @@ type Status struct {
 	// before a copy is deleted, to preserve the changes that no other copy has.
 	Saved []SavedChanges `json:"saved,omitempty"`
 	// Deleted lists the documents that were deleted in the last week because they couldn't be read
-	// from disk, newest first. An operator has to allow that with [CopyChoice].AllowLoss. Since
-	// 1.1.
+	// from disk, newest first. An operator has to allow that with [CopyChoice].AllowLoss.
 	Deleted []DeletedDocuments `json:"deleted,omitempty"`
 
 	// Restoring is set while the restore of a whole cluster from a backup is unfinished. It is
@@ -47,7 +46,7 @@ type Status struct {
 	Restoring Restoring `json:"restoring,omitzero"`
 	// RollingRestart is set while a rolling restart is running or interrupted.
 	RollingRestart RollingRestart `json:"rolling_restart,omitzero"`
-	// Replacement is set while a replacement of machines is running or interrupted. Since 1.2.
+	// Replacement is set while a replacement of machines is running or interrupted.
 	Replacement Replacement `json:"replacement,omitzero"`
 
 	State State `json:"state"`
@@ -70,7 +69,7 @@ type Status struct {
 	Warnings []NodeWarning `json:"warnings,omitempty"`
 	// ClientProblems lists the reasons why newly started clients can't use the cluster, although
 	// the nodes are up. These problems keep the cluster from being [Healthy], but they neither
-	// cause nor prevent a failover or a rebalance. Since 1.3.
+	// cause nor prevent a failover or a rebalance.
 	ClientProblems []HealthProblem `json:"client_problems,omitempty"`
 	// Contested lists the members that the manager won't touch, because the member's KV engine:
 	//   - belongs to another cluster;
@@ -158,11 +157,10 @@ type BucketStatus struct {
 	// the janitor's last run.
 	Problems []string `json:"problems,omitempty"`
 	// ProblemDetails has the entries of Problems in the same order, with their kinds and nodes.
-	// Since 1.3.
 	ProblemDetails []HealthProblem `json:"problem_details,omitempty"`
 	// OutOfMemory lists the nodes that are reported as [NodeFull] because this bucket has run out
 	// of memory on them. A node isn't listed if it also has a problem other than memory, such as a
-	// full disk. Since 1.3.
+	// full disk.
 	OutOfMemory []string `json:"out_of_memory,omitempty"`
 	// Held are the vbuckets that the janitor left unchanged because it could not repair them
 	// safely, sorted.
@@ -237,7 +235,7 @@ type HeldVBucket struct {
 	Cause string `json:"cause,omitempty"`
 	// Node names a node that the janitor must hear from before it can repair the vbucket. If there
 	// are several, it names one that is down, if possible. It is only filled in when the
-	// HeldVBucket is part of a [Status]. Since 1.3.
+	// HeldVBucket is part of a [Status].
 	Node string `json:"node,omitempty"`
 }
 
@@ -326,6 +324,5 @@ type RollingRestart struct {
 	// the map.
 	InPlace bool `json:"in_place,omitempty"`
 	// Node is the last node that the rolling restart began to fail over, or empty if there is none.
-	// Since 1.3.
 	Node string `json:"node,omitempty"`
 }

@@ -54,11 +54,10 @@ type ReplicaDifference struct {
 	Kind    DifferenceKind `json:"kind"`
 	// Behind is how many changes a replica lacks.
 	Behind uint64 `json:"behind,omitempty"`
-	// Documents is how many documents were found to differ. The true number may be higher. Since
-	// 0.9.
+	// Documents is how many documents were found to differ. The true number may be higher.
 	Documents int `json:"documents,omitempty"`
 	// Keep recommends whose copy of the vbucket to keep: it names the node with the best copy. It
-	// is empty if that is not known. Since 0.9.
+	// is empty if that is not known.
 	Keep string `json:"keep,omitempty"`
 	// Text describes the difference, and Consequence explains its effect.
 	Text        string `json:"text"`
@@ -80,10 +79,9 @@ const (
 	DiffersDocuments DifferenceKind = "documents"
 	// DiffersExpiry means that the replica has the same documents as its active, but some have
 	// different expiry times. It is only reported if neither the nodes' clocks nor the current
-	// maximum TTL explain the difference. Since 0.9.
+	// maximum TTL explain the difference.
 	DiffersExpiry DifferenceKind = "expiry"
 	// DiffersUnreadable means that a node can't read all documents of the replica or of its active.
-	// Since 1.0.
 	DiffersUnreadable DifferenceKind = "unreadable"
 	// DiffersMissing means that there is no replica.
 	DiffersMissing DifferenceKind = "missing"
@@ -93,7 +91,7 @@ const (
 
 // Comparison is the state of the periodic background check that compares a bucket's copies with
 // each other: see [Config].VerifyInterval. Its lists include the differences found by explicit
-// calls to rebalance.Cluster.VerifyReplicas. Since 0.9.
+// calls to rebalance.Cluster.VerifyReplicas.
 type Comparison struct {
 	// Completed is when the last complete pass ended; zero if there was none.
 	Completed time.Time `json:"completed,omitzero"`
@@ -105,7 +103,6 @@ type Comparison struct {
 	// Differences are sorted by vbucket, and limited to 4096 vbuckets.
 	Differences []DifferingCopies `json:"differences,omitempty"`
 	// Unreadable lists the copies with documents that can't be read from disk, sorted by vbucket.
-	// Since 1.0.
 	Unreadable []UnreadableCopy `json:"unreadable,omitempty"`
 }
 
@@ -118,11 +115,11 @@ type DifferingCopies struct {
 	Documents int            `json:"documents"`
 	Keep      string         `json:"keep,omitempty"`
 	// Outside names a node that has left the vbucket's chain, but whose old copy may be the one
-	// with the correct documents. It is empty if there is no such node. Since 1.0.
+	// with the correct documents. It is empty if there is no such node.
 	Outside string `json:"outside,omitempty"`
 }
 
-// UnreadableCopy is a copy with documents that its node can't read from disk. Since 1.0.
+// UnreadableCopy is a copy with documents that its node can't read from disk.
 type UnreadableCopy struct {
 	VB   uint16 `json:"vb"`
 	Node string `json:"node"`

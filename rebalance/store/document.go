@@ -131,8 +131,7 @@ type document struct {
 	Map      [][]int    `json:"map,omitempty"`
 	Target   [][]int    `json:"target,omitempty"`
 	Clients  ClientInfo `json:"clients,omitzero"`
-	// Collections is dropped by older programs when they rewrite the document. The manifest is then
-	// read from the nodes again.
+	// If Collections is missing, the manifest is read from the nodes.
 	Collections json.RawMessage `json:"collections,omitempty"`
 }
 

@@ -71,10 +71,6 @@ const (
 	MaxReplicas = 3
 	// DefaultMaxReplicaNodes is the default of Params.MaxSlaves.
 	DefaultMaxReplicaNodes = 10
-	// DefaultMaxSlaves is the former name of DefaultMaxReplicaNodes.
-	//
-	// Deprecated: use DefaultMaxReplicaNodes.
-	DefaultMaxSlaves = DefaultMaxReplicaNodes
 	// NoLimit is the value of Params.MaxSlaves that lets every node hold replicas for every other
 	// node.
 	NoLimit = -1

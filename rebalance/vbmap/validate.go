@@ -19,10 +19,6 @@ var (
 	ErrGap = errors.New("the chain has an empty slot before an assigned node")
 	// ErrUnknownNode means that a member is not a known node.
 	ErrUnknownNode = errors.New("unknown node in a chain")
-	// ErrStranger is the former name of ErrUnknownNode.
-	//
-	// Deprecated: use ErrUnknownNode.
-	ErrStranger = ErrUnknownNode
 	// ErrUndefined means that a chain has an empty slot ([Undefined]), although there are enough
 	// nodes to fill it.
 	ErrUndefined = errors.New("the chain has an empty slot, although there are enough nodes to fill it")

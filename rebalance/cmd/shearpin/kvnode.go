@@ -67,7 +67,7 @@ func (c *kvnodeCommand) validate() error {
 		if err := kv.CheckBucketName(name); err != nil && c.Data == "" { // with --data, the bucket may already exist
 			return badFlag("--bucket", text, err.Error())
 		}
-		if vbuckets < 1 || vbuckets > 65536 { // embedded nodes of earlier releases allowed 65536
+		if vbuckets < 1 || vbuckets > 65536 { // existing files may have that many
 			return badFlag("--bucket", text, "must have 1 to 65535 vbuckets")
 		}
 		var quota config.Bytes
@@ -218,7 +218,7 @@ func (c *kvnodeCommand) serveClients(node *kvnode.Node, s streams) (*standalone.
 		if existing != 0 && existing != b.VBuckets {
 			return nil, badFlag("--bucket", flag, fmt.Sprintf("exists with %d vbuckets", existing))
 		}
-		if err := kv.CheckBucketName(b.Name); err != nil && existing == 0 { // a manager would refuse it; earlier releases did not
+		if err := kv.CheckBucketName(b.Name); err != nil && existing == 0 { // a manager would refuse it, but existing files must still open
 			return nil, badFlag("--bucket", flag, err.Error())
 		}
 	}

@@ -71,10 +71,9 @@ type Created struct {
 	//
 	// LossUnknown means that they were kept as a precaution: some vbuckets have been recreated, and
 	// no manager could say whether the cause was a data loss or a flush.
-	Spared      []int `json:"spared,omitempty"`
-	LossUnknown bool  `json:"loss_unknown,omitempty"`
-	// Warnings exist since 0.9.
-	Warnings []string `json:"warnings,omitempty"`
+	Spared      []int    `json:"spared,omitempty"`
+	LossUnknown bool     `json:"loss_unknown,omitempty"`
+	Warnings    []string `json:"warnings,omitempty"`
 }
 
 // Create adds a backup to a folder. The backup contains every write that was acknowledged before

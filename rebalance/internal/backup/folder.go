@@ -27,9 +27,8 @@ const (
 	checkpointName = "catch-up.json"
 	indexName      = "index.json"
 	unfinishedName = "unfinished.json"
-	// oldScratchName is the temporary file in which earlier releases wrote an index, and which they
-	// may have left behind. trashName is the directory for a backup that is being deleted, or that
-	// is only temporary.
+	// oldScratchName is a temporary file for an index, which may be left over in an old folder.
+	// trashName is the directory for a backup that is being deleted, or that is only temporary.
 	oldScratchName = "index.new"
 	trashName      = "deleting"
 

@@ -30,11 +30,11 @@ type index struct {
 	Manifest json.RawMessage `json:"manifest,omitempty"`
 	VBuckets []vbucket       `json:"vbuckets"`
 	// Emptied lists, in ascending order, the vbuckets that had lost all their documents when the
-	// backup finished. It omits losses that an operator had acknowledged. Backups made before
-	// release 0.7 lack this field.
+	// backup finished. It omits losses that an operator had acknowledged. The oldest backups lack
+	// this field.
 	Emptied []uint16 `json:"emptied,omitempty"`
 	// TombstoneEdit is a token that changes whenever somebody edits how long the bucket keeps
-	// tombstones. This is its value when the backup started. Since 0.9.
+	// tombstones. This is its value when the backup started.
 	TombstoneEdit string `json:"tombstone_edit,omitempty"`
 }
 
@@ -58,7 +58,7 @@ type position struct {
 	Manifest uint64 `json:"manifest,omitempty"`
 	// Map is the version of the bucket's vbucket map when this position was reached. It is only set
 	// for ephemeral buckets, whose streams can't safely resume after a vbucket move: see
-	// [vbucket.underMap]. Since 1.0.
+	// [vbucket.underMap].
 	Map string `json:"map,omitempty"`
 }
 

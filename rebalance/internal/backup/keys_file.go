@@ -14,7 +14,7 @@ import (
 // a backup.
 
 // quotedKeys is the header line that marks a file of keys as having one Go string literal per line,
-// instead of raw keys. Since 1.1.
+// instead of raw keys.
 const quotedKeys = "# shearpin: quoted keys"
 
 // formatKeys returns the content of a file for [ReadKeys]. It only quotes keys if it has to.

@@ -32,7 +32,7 @@ type Restored struct {
 	// Backup is the number of the backup that is restored. It is 0 if the restore has not begun.
 	Backup int `json:"backup"`
 	// Since is the number of the previously restored backup that an incremental restore
-	// ([Policy].CatchUp) started from. It is 0 for other restores. Release 0.9 added this field.
+	// ([Policy].CatchUp) started from. It is 0 for other restores.
 	Since    int   `json:"since,omitempty"`
 	Restored int64 `json:"restored"`
 	// Removed counts the documents that the restore has deleted from the bucket because of
@@ -42,12 +42,12 @@ type Restored struct {
 	// attributes, in which SDKs stage the inserts of a transaction.
 	Tombstones int64   `json:"tombstones,omitempty"`
 	Skipped    Skipped `json:"skipped"`
-	// Evicted means that the bucket is a cache, and has deleted documents to make room. Since 0.8.
+	// Evicted means that the bucket is a cache, and has deleted documents to make room.
 	Evicted bool `json:"evicted,omitempty"`
 	// Collections are those that the restore has created.
 	Collections []string `json:"created_collections,omitempty"`
 	// Dropped lists the collections and scopes that an incremental restore ([Policy].CatchUp) has
-	// dropped from the bucket. Since 0.9.
+	// dropped from the bucket.
 	Dropped []string `json:"dropped_collections,omitempty"`
 	// DryRun means that nothing was changed: the other fields describe what a restore would do.
 	DryRun   bool     `json:"dry_run,omitempty"`

@@ -226,8 +226,8 @@ const unknownScope = "_unknown."
 // nameUnknown invents names for collections that have documents in the backup but are missing from
 // its manifest. Without a name, their documents would be skipped.
 //
-// It only applies to backups made by [SaveDiverged], which older releases could write with an
-// incomplete manifest.
+// It only applies to backups made by [SaveDiverged], the oldest of which may have an incomplete
+// manifest.
 func (s *source) nameUnknown(ctx context.Context) error {
 	if s.index.Node == "" {
 		return nil

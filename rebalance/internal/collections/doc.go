@@ -89,19 +89,18 @@
 // The manifest of a joining node is never merged, because it may be left over from another bucket.
 // It is replaced with ours, unless a vbucket is active on that node.
 //
-// # What older releases have left
+// # Records without baselines
 //
-// Releases before 1.2 stored no baselines. They could also leave the store and the engines with
-// different manifests under one uid. If the record is from such a release, the stored uid serves as
-// every server's baseline. If a server's manifest has exactly that uid, only its additional entries
-// are merged. An entry that it lacks is kept, because nothing shows whether anybody has dropped the
-// entry.
+// An old record has no baselines, and the store and the engines may then have different manifests
+// under one uid. With such a record, the stored uid serves as every server's baseline. If a
+// server's manifest has exactly that uid, only its additional entries are merged. An entry that it
+// lacks is kept, because nothing shows whether anybody has dropped the entry.
 //
 // An engine may since have been restarted with the store's manifest, which hides the difference.
 // But its copies still have their own manifests, so one active copy on each server is read too. If
 // that copy has another name for a stored ID, the copy has refused all later manifests, and its own
-// uid serves as its baseline. Such a copy brings back the entries that the older release has
-// dropped since, because they look like creations.
+// uid serves as its baseline. Such a copy brings back the entries that were dropped since, because
+// they look like creations.
 //
 // # Limits
 //

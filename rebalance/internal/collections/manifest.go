@@ -96,9 +96,9 @@ func (m Manifest) differences(other Manifest) (keys []Key) {
 
 // Successor returns a copy of m with the next uid, ready for an [Edit].
 //
-// All programs that write manifests, including older releases, must compute the next uid in the
-// same way. If two of them change the same manifest concurrently, their results then have the same
-// uid, and the engine refuses the second instead of letting it overwrite the first.
+// All programs that write manifests must compute the next uid in the same way. If two of them
+// change the same manifest concurrently, their results then have the same uid, and the engine
+// refuses the second instead of letting it overwrite the first.
 func (m Manifest) Successor() Manifest { return Manifest{m.nextUID(), maps.Clone(m.Entries)} }
 
 // nextUID returns the uid for the manifest that follows m, which is usually m's uid plus one.

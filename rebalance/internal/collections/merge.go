@@ -45,8 +45,8 @@ type reading struct {
 }
 
 // isLeftByOlderRelease reports whether the server's manifest still has the uid that the manager
-// gave it. If its contents are unexpected, the cause is a release before 1.2, which could use one
-// uid for different manifests.
+// gave it. If its contents are unexpected, the uid dates from a record without baselines, under
+// which one uid could stand for different manifests.
 func (r reading) isLeftByOlderRelease() bool { return r.UID == r.baseline }
 
 // showsOnlyCreations reports whether this manifest can only be trusted to reveal new scopes and

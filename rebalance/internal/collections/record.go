@@ -172,9 +172,7 @@ func (r Record) confirmed(servers, taken []string) Record {
 }
 
 // recordJSON is the stored form of a record: the manifest's JSON, with the other fields under the
-// extra key "sharing". This keeps older managers working. They treat the whole text as a manifest,
-// and send it to the engines, which ignore the extra key. They also preserve the key, until they
-// change the manifest themselves.
+// extra key "sharing". A plain manifest is a valid record too.
 type (
 	recordJSON struct {
 		manifestJSON
@@ -195,8 +193,8 @@ type (
 
 		UID uint64 `json:"uid"`
 		// Created is the uid of the manifest that added the scope or collection, and defaults to
-		// UID. Direct means that the change bypassed the manager. Records written by release 1.2
-		// have neither field.
+		// UID. Direct means that the change bypassed the manager. An old record may have neither
+		// field.
 		Created *uint64 `json:"created,omitempty"`
 		Direct  bool    `json:"direct,omitempty"`
 	}
@@ -219,7 +217,7 @@ func ParseRecord(text []byte) (Record, error) {
 		return empty, err
 	}
 	s := from.Sharing
-	if s == nil { // releases before 1.2 only stored the manifest
+	if s == nil { // an old record is only the manifest
 		s = &sharingJSON{Agreed: m.UID}
 	}
 	r := Record{

@@ -258,7 +258,7 @@ func (c SetQuota) Do(ctx context.Context, at Engine) (none None, err error) {
 	return none, at.SetQuota(ctx, c.Bytes)
 }
 
-// SetParam changes a parameter of the bucket, as [kv.Client.SetParam] does. Since 0.8.
+// SetParam changes a parameter of the bucket, as [kv.Client.SetParam] does.
 type SetParam struct {
 	Key   string `json:"key"`
 	Value string `json:"value"`

@@ -22,8 +22,7 @@ import (
 // ReadStats asks for a group of statistics.
 type ReadStats struct {
 	Group string `json:"group,omitempty"`
-	// If Only isn't empty, the answer is limited to the statistics that it lists. Agents before 0.8
-	// ignore it, and send all statistics.
+	// If Only isn't empty, the answer is limited to the statistics that it lists.
 	Only []string `json:"only,omitempty"`
 }
 
@@ -141,7 +140,7 @@ type ReadPosition struct {
 type Position struct {
 	High   uint64 `json:"high"`
 	Purged uint64 `json:"purged,omitempty"`
-	// UUID is the newest entry of the copy's failover log. Agents before 1.1 leave it out.
+	// UUID is the newest entry of the copy's failover log.
 	UUID uint64 `json:"uuid,omitempty"`
 }
 

@@ -10,8 +10,8 @@ import (
 )
 
 // Finding records which copies of one vbucket differ or are unreadable. The zero value means that
-// nothing is wrong. Methods don't modify a Finding, but return a new one. Its JSON has been part of
-// the store's format since 1.0.
+// nothing is wrong. Methods don't modify a Finding, but return a new one. Its JSON is part of the
+// store's format.
 //
 // TestTheInvariantsHoldInAllShortHistories checks the following invariants, which assume that
 // comparisons have detected all damage:
@@ -64,7 +64,7 @@ type Finding struct {
 	Reported int64 `json:"reported,omitempty"`
 	// Recheck means that a copy has joined the chain while others differed or were unreadable, so
 	// it may have been built from a bad one. The flag stays set until all copies in the chain have
-	// been compared. It was added in release 1.2.
+	// been compared.
 	Recheck bool `json:"recheck,omitempty"`
 	// Unknown means that the stored findings couldn't be read, so any copy may be a bad one. It
 	// implies Recheck, and ends with it. Until then, [Finding.Allows] only lets copies be added.

@@ -78,8 +78,8 @@
 // These rules also apply to advisory stops. The stop can't be prevented, so the leader makes the
 // best of the time until the deadline. What it does depends on the obstacle:
 //
-//   - The stop is declined at once if a move fails, or if the obstacle is unlikely to pass: a
-//     maintenance window, or an agent that is too old. See [facts.handoverRefusal].
+//   - The stop is declined at once if a move fails, or if the obstacle is unlikely to pass, such as
+//     a maintenance window. See [facts.handoverRefusal].
 //   - The stop waits for an earlier stop, for keep-copy, for a rebalance that it may not interrupt,
 //     for a held bucket, and for a majority of the nodes to be up. If such an obstacle is still
 //     there 8 s before the deadline, the stop is declined. See [decision.blockage].

@@ -6,8 +6,7 @@ import (
 	"time"
 )
 
-// Ephemeral holds the statistics in [Memory] that only apply to ephemeral buckets. It was added in
-// release 0.8.
+// Ephemeral holds the statistics in [Memory] that only apply to ephemeral buckets.
 type Ephemeral struct {
 	// Tombstones is the estimated memory used by tombstones, and TombstoneAge is how long the
 	// engine keeps them.
@@ -25,8 +24,7 @@ type Ephemeral struct {
 	Unevictable uint64
 	// Pinned is the estimated memory that can't be freed by eviction because of durable writes.
 	// After a durable write has completed, the engine keeps its prepare for as long as it would
-	// keep a tombstone, and doesn't evict the document during that time. Agents before release 0.9
-	// don't report it.
+	// keep a tombstone, and doesn't evict the document during that time.
 	Pinned uint64 `json:",omitempty"`
 }
 

@@ -14,7 +14,7 @@ import (
 // This file interprets the measurements that agents report about their hosts.
 
 // Machine is the latest report of a node's agent about its machine. It is zero if there is no
-// agent, or if the agent is too old.
+// agent.
 type Machine struct {
 	Reported bool
 	// Memory is the memory available to the engine, and Disk the file system of its folder.

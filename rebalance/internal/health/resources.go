@@ -60,8 +60,7 @@ type Usage struct {
 	Active *uint64 `json:",omitempty"`
 	// Operations counts the clients' reads, writes and deletions since the bucket was loaded.
 	Operations uint64 `json:",omitempty"`
-	// RefusesTraffic means that the bucket doesn't admit clients. Agents before 1.3 don't report
-	// it.
+	// RefusesTraffic means that the bucket doesn't admit clients.
 	RefusesTraffic bool `json:",omitempty"`
 	// Connections counts the connections to the whole engine, not just to this bucket. It is here
 	// because the engine reports it with each bucket's statistics.
@@ -82,8 +81,7 @@ type Memory struct {
 	// Accepted grows with each change to an active copy. Refused counts the requests that failed
 	// for lack of memory, including reads from disk and changes from replications.
 	Accepted, Refused uint64 `json:",omitempty"`
-	// Attempted counts the clients' writes, whether they succeeded or not. Agents of release 0.6
-	// don't report it.
+	// Attempted counts the clients' writes, whether they succeeded or not.
 	Attempted *uint64   `json:",omitempty"`
 	Ephemeral Ephemeral `json:",omitzero"`
 }
@@ -120,7 +118,7 @@ type Disk struct {
 	FailedReads uint64 `json:",omitempty"`
 	// PendingWrite and PendingRead are how long the oldest unfinished operations have taken so far.
 	PendingWrite, PendingRead time.Duration `json:",omitempty"`
-	// Unwritten counts the changes that wait for the disk. Agents before 1.3 don't report it.
+	// Unwritten counts the changes that wait for the disk.
 	Unwritten uint64 `json:",omitempty"`
 	// HasGuardrail means that the bucket refuses writes, because no disk can store them.
 	HasGuardrail bool `json:",omitempty"`

@@ -166,8 +166,7 @@ func (t *Tracker) noteSilence(p *poll) (changed bool) {
 // silence returns how long a node has heard nothing from a producer, according to the node's reply
 // to a poll.
 func silence(answer workercmd.Copies, producer string) time.Duration {
-	// Older agents only report the silence in Heard, which is rounded up to whole minutes. Subtract
-	// a minute to get a lower bound.
+	// The silence in Heard is rounded up to whole minutes. Subtract a minute to get a lower bound.
 	return max(answer.Silent[producer], answer.Heard[producer]-time.Minute)
 }
 

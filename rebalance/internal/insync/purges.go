@@ -18,10 +18,10 @@ import (
 // affects ephemeral buckets, and before engine 8.0 all buckets.
 //
 // So the tracker remembers the source's purge seqno, before a copy counts as built or as caught up.
-// The purge seqno is unknown if it can't be read, or if an older release has built the copies. As
-// soon as all copies are in sync, the tracker replaces an unknown purge seqno with the seqno that
-// they have all reached. That is a safe bound, because no later tombstone can have been purged
-// before these copies received it.
+// The purge seqno is unknown if it can't be read, or if the stored record lacks it. As soon as all
+// copies are in sync, the tracker replaces an unknown purge seqno with the seqno that they have all
+// reached. That is a safe bound, because no later tombstone can have been purged before these
+// copies received it.
 
 // purge is what the tracker knows about the purged tombstones of a vbucket. The zero value means
 // that it knows nothing.

@@ -17,7 +17,7 @@ import (
 // incarnation describes one lifetime of the bucket in a node's engine.
 type incarnation struct {
 	// ID is the identifier that the engine was given when it loaded the bucket. It is empty if it
-	// is unknown, or if the bucket was loaded under release 0.6, which assigned none.
+	// is unknown, or if the bucket was loaded under an agent that assigned none.
 	ID string `json:"id,omitempty"`
 	// Admitted means that the manager may have enabled client traffic since the engine loaded the
 	// bucket.

@@ -53,15 +53,16 @@ func (t *Tracker) noteUnadmitted(p *poll, name string) {
 // pruneUnadmitted drops the entries of [facts].unadmitted for copies that are gone, or are already
 // back in use. It is too late to check those copies for writes that they lost in a restart.
 //
-// A copy can return to use unchecked if an operator promotes it, or if an agent of release 0.6
-// reopens its streams.
+// A copy can return to use unchecked if an operator promotes it, or if the streams of an
+// incarnation without an ID are reopened.
 func (t *Tracker) pruneUnadmitted(p *poll) {
 	for key := range t.unadmitted {
 		chain := p.Map[key.VB]
 		gone := !chain.Contains(key.Node) || (p.hasAnswered(key.Node) && p.copy(key.VB, key.Node).State == mcbp.VBucketMissing)
 		// The restarted copy is back in use if it has a stream. But another node's report of a
 		// stream from this copy may predate the restart, so ignore such reports. The exception is
-		// an agent of release 0.6 (its Load is empty), which may really have reopened the stream.
+		// an incarnation without an ID (its Load is empty), whose stream may really have been
+		// reopened.
 		streams := func(other string) bool {
 			return p.follows(key.VB, key.Node, other) || (p.follows(key.VB, other, key.Node) && p.Answers[other].Load == "")
 		}

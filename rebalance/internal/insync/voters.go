@@ -45,8 +45,8 @@ func Topology(chain vbmap.Chain, excluded func(node string) bool) vbmap.Chain {
 }
 
 // unknownVoters is a placeholder in [facts].departed for nodes whose names aren't known. It is
-// needed after an older release has managed the bucket, because such a release removes copies from
-// chains without recording them. It is not a valid node name, and [lists.Exclude] drops it.
+// needed if copies may have left their chains unrecorded: see [Tracker.CheckEpoch]. It is not a
+// valid node name, and [lists.Exclude] drops it.
 const unknownVoters = ""
 
 // voters returns how many copies may contribute to the majority for a vbucket's durable writes.
@@ -60,8 +60,8 @@ func (t *Tracker) voters(vb uint16, chain vbmap.Chain) (count int, departed []st
 	}
 	departed = lists.Exclude(t.departed[vb], chain...)
 	count += len(departed)
-	// An older release may have removed replicas without recording them. Count one such replica for
-	// each slot that is empty, or that may have been refilled.
+	// Replicas may have left the chain unrecorded. Count one such replica for each slot that is
+	// empty, or that may have been refilled.
 	if vacated := t.vacatedSlots(vb, chain); vacated > 0 && slices.Contains(t.departed[vb], unknownVoters) {
 		count, departed = count+vacated, append(departed, unknownVoters)
 	}
@@ -80,9 +80,9 @@ func (t *Tracker) vacatedSlots(vb uint16, chain vbmap.Chain) int {
 	}))
 }
 
-// CheckEpoch detects whether a manager of an older release may have changed the bucket. Such a
-// manager raises the epoch in the bucket's document without updating the tracker. Call CheckEpoch
-// with the current document, before any other method.
+// CheckEpoch detects whether the bucket may have changed without the tracker, as in a store from
+// before departures were recorded. The epoch in the bucket's document is then higher than the
+// tracker's. Call CheckEpoch with the current document, before any other method.
 //
 // The actives' topologies are unknown in that case. So the tracker assumes that they may name every
 // replica in the map, and former replicas too: see [Tracker.vacatedSlots].
@@ -100,10 +100,9 @@ func (t *Tracker) CheckEpoch(doc store.BucketDoc) {
 }
 
 // BeforeClaim tells the tracker that this manager is about to write a new epoch to the bucket's
-// document. [Tracker.CheckEpoch] takes any unannounced epoch as a sign that an older release has
-// changed the bucket.
+// document. [Tracker.CheckEpoch] takes any unannounced epoch as a sign of unrecorded changes.
 func (t *Tracker) BeforeClaim(epoch uint64, chains vbmap.Map) {
-	// Unless the tracker is stored, the next manager attributes the new epoch to an older release.
+	// Unless the tracker is stored, the next manager takes the new epoch for an unannounced one.
 	// Only ask for a write to the store if that mistake would make a difference.
 	t.epoch = max(t.epoch, epoch)
 	for vb, chain := range chains {

@@ -21,9 +21,9 @@ import (
 // the manager if the node has no agent.
 type saver struct{ parts *Parts }
 
-// marks returns the store's record diverged/BUCKET, which was added in release 0.5. Each
-// [diverged.Mark] there says that a diverged copy's changes are being saved to a file, or have
-// been. It keeps the copy from being mistaken for an ordinary replica.
+// marks returns the store's record diverged/BUCKET. Each [diverged.Mark] there says that a diverged
+// copy's changes are being saved to a file, or have been. It keeps the copy from being mistaken for
+// an ordinary replica.
 //
 // If the store is restored from a backup, outdated marks are harmless, because they no longer match
 // their copies. The agents keep the newer marks. Without agents, the janitor usually just saves the

@@ -75,9 +75,7 @@ func (c *Creator) learn(ctx context.Context, bucket, node string) error {
 		return err
 	}
 	running := c.reported.on(bucket, doc.Servers)
-	// Store the bucket's kind in a write of its own, so that it is saved even if the other settings
-	// aren't. Those may need a newer store format, which the manager refuses while a standby is too
-	// old to read it.
+	// Learn the bucket's kind first, because it decides which settings apply.
 	steps := []func(cluster.BucketConfig) cluster.BucketConfig{
 		func(b cluster.BucketConfig) cluster.BucketConfig { return learnKind(running, len(doc.Servers), b) },
 		func(b cluster.BucketConfig) cluster.BucketConfig {

@@ -111,8 +111,8 @@ func (n *Nodes) ResumeErasures(ctx context.Context) error {
 	return nil
 }
 
-// dateErasures fills in [store.Erasure].Generation where an older release has left it out. Such an
-// erasure is from the current generation, unless the store has just been restored.
+// dateErasures fills in [store.Erasure].Generation where an old record lacks it. Such an erasure is
+// from the current generation, unless the store has just been restored.
 func (n *Nodes) dateErasures(ctx context.Context) error {
 	isUndated := func(x store.Erasure) bool { return x.Generation == 0 }
 	left, err := n.Buckets.Erasures(ctx)

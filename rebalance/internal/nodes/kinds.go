@@ -103,7 +103,7 @@ func keepSettings(running map[string]Running, asked cluster.BucketConfig) (clust
 }
 
 // learnKind fills in a bucket's kind and storage back end from the values that its engines report.
-// The store lacks both if an older release took the bucket over from standalone nodes.
+// An old record of a bucket that was taken over from standalone nodes lacks both.
 //
 // It does nothing unless all servers report the same values. A server that has restarted may run a
 // persistent bucket instead, and would lose its files if another kind were stored.

@@ -87,7 +87,7 @@ func (c *Creator) RestoreQuota(ctx context.Context, bucket, node string) error {
 // if the node doesn't report it.
 func (c *Creator) readQuota(ctx context.Context, at bucketOn) (current, desired uint64, err error) {
 	stats, err := StatsOn(ctx, c.send, 0, at.node, at.bucket, "memory")
-	if engineconn.NotOffered(err) { // an embedded node before 0.9
+	if engineconn.NotOffered(err) { // an embedded node that has run since before an upgrade
 		quota, err := c.QuotaOn(ctx, at.node, at.bucket)
 		return uint64(quota), 0, err
 	}

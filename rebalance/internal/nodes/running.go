@@ -159,7 +159,8 @@ func (r *Reported) Differences(config cluster.BucketConfig, servers []string) (p
 
 // DurableReplicas tracks a limit of each KV engine: the highest number of replicas that a vbucket
 // may have for the engine to accept durable writes to it. The limit is fixed when the bucket is
-// created on the engine. This manager sets it to three, but older managers left it at two.
+// created on the engine. This manager sets it to three, but an engine that has run since before an
+// upgrade may still have the default of two.
 type DurableReplicas struct {
 	// limits maps a [bucketOn] to the highest number of replicas with which that engine accepts
 	// durable writes. There is only an entry if that number is below [settings.MaxReplicas].

@@ -308,9 +308,9 @@ type Published struct {
 	Standalone bool `json:"alone"`
 	// TombstoneAge is how long an ephemeral bucket keeps its tombstones, as set in the store. It is
 	// published so that the setting can be recovered from the nodes' map if the store is lost or
-	// outdated. Since 0.9.
+	// outdated.
 	TombstoneAge cluster.Lifetime `json:"tombstoneAge"`
-	// TombstoneEdit is when TombstoneAge was last changed: see [Settings]. Since 0.9.
+	// TombstoneEdit is when TombstoneAge was last changed: see [Settings].
 	TombstoneEdit time.Time `json:"tombstoneEdit"`
 }
 

@@ -108,8 +108,7 @@ func (ag *Agents) Start(ctx context.Context, bucket, node string) error {
 }
 
 // Stop makes a node's agent end the replications of a bucket that the node no longer serves. It
-// returns the seqnos up to which the node may have acknowledged durable writes, unless the agent's
-// release is too old to report them.
+// returns the seqnos up to which the node may have acknowledged durable writes.
 //
 // If the agent is unreachable, Stop returns an error, but the request stays queued until the agent
 // is back. The error wraps ECONNREFUSED if no agent runs at the address, in which case no

@@ -210,7 +210,7 @@ func (s Setting) isMetByAny(b cluster.BucketConfig, reports Reports) bool {
 //
 // An ephemeral bucket's engines may report a tombstone age that the manager has shortened (see
 // [CacheAges]). So the caller passes the configured age, as published with the bucket's map. It is
-// empty if the map is from a release before 0.9.
+// empty if the map doesn't have it.
 func Adopt(b cluster.BucketConfig, reports Reports, chosenAge cluster.Lifetime) cluster.BucketConfig {
 	if b.Kind == cluster.Ephemeral {
 		b.TombstoneAge = cmp.Or(chosenAge, b.TombstoneAge, "default")

@@ -12,8 +12,8 @@ type Document struct {
 	Deleted bool
 	Seqno   uint64
 
-	// CAS is the document's CAS, and Rev is its revision number. [Compare] ignores Rev, which is
-	// only there for the sake of managers that run earlier releases.
+	// CAS is the document's CAS, and Rev is its revision number. [Compare] ignores Rev, but the
+	// agents' packed pages have a slot for it, which release 1.3 expects.
 	//
 	// Rev can't be compared because it can differ between healthy copies: preparing a durable
 	// delete raises it in the active's memory, and it stays raised if the delete is aborted.

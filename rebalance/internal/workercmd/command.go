@@ -125,13 +125,11 @@ type OpenStreams struct {
 	Resume bool `json:"resume,omitempty"`
 	// Patience limits how long the command waits for its streams to come up, if Resume is set.
 	// After that time, the worker goes on opening the remaining streams in the background, and
-	// doesn't report them as failed. The field is ignored if it is 0, and by agents of earlier
-	// releases.
+	// doesn't report them as failed. The field is ignored if it is 0.
 	Patience time.Duration `json:"patience,omitempty"`
 	// ConnectTimeout limits how long a command with Resume waits for the connection to a producer.
 	// If a stream has no connection by then, the command reports a *dcp.NotConnectedError for it,
-	// but the worker keeps trying to open it in the background. The field is ignored if it is 0,
-	// and by agents of earlier releases.
+	// but the worker keeps trying to open it in the background. The field is ignored if it is 0.
 	ConnectTimeout time.Duration `json:"connect_timeout,omitempty"`
 }
 
@@ -277,8 +275,7 @@ func (Query) String() string            { return "its vbucket states" }
 type Seqnos struct {
 	High      uint64 `json:"high"`
 	Persisted uint64 `json:"persisted"`
-	// Durable says how far the copy has got with durable writes. It is zero if the reply comes from
-	// an agent older than release 1.1.
+	// Durable says how far the copy has got with durable writes.
 	Durable DurablePosition `json:"durable,omitzero"`
 }
 
@@ -361,8 +358,8 @@ type Copies struct {
 	// Admits means that client traffic is enabled for the bucket on this node: see [EnableTraffic].
 	Admits bool `json:"admits"`
 	// Load is an ID that the engine is given each time it loads the bucket. So a different ID shows
-	// that the bucket was reloaded, for example after a restart. It is empty if the agent runs
-	// release 0.6, or if the bucket was loaded under that release.
+	// that the bucket was reloaded, for example after a restart. It is empty if the bucket was
+	// loaded under an agent that assigned none.
 	Load string `json:"load,omitempty"`
 	// Loaded holds the seqno that each active copy had in its file when the bucket was loaded, if
 	// the engine reports that. Loaded is only set while clients haven't been admitted yet.
@@ -400,8 +397,7 @@ type Copy struct {
 	UUID      uint64 `json:"uuid"`
 	Items     uint64 `json:"items"`
 	// Lag is the replication lag: the replica has every change that its active had this long ago.
-	// It is 0 if unknown. Neither workers that run inside a manager nor agents of earlier releases
-	// measure it.
+	// It is 0 if unknown. Workers that run inside a manager don't measure it.
 	Lag time.Duration `json:"lag,omitempty"`
 }
 

@@ -11,7 +11,6 @@ type Save struct {
 	Tails    []Tail `json:"tails,omitempty"`
 	// Prune asks the command to delete damaged documents instead of saving Tails. It lists active
 	// copies, from which the command deletes every document that the engine can't read from disk.
-	// Agents before release 1.0 ignore this field.
 	Prune []Tail `json:"prune,omitempty"`
 }
 
@@ -27,7 +26,7 @@ type Tail struct {
 	// never end a stream that is requested up to such a seqno.
 	Open bool `json:"open,omitempty"`
 	// Whole means that the entire copy is to be saved, because an operator has decided to discard
-	// it. Any parts that can't be read are then skipped. Release 1.0 added this field.
+	// it. Any parts that can't be read are then skipped.
 	Whole bool `json:"whole,omitempty"`
 }
 
@@ -43,11 +42,9 @@ type Saved struct {
 	//
 	// Pruned is the number of unreadable documents that were deleted, as requested in [Save].Prune.
 	// It is nil if the agent has ignored that request.
-	//
-	// Release 1.0 added both fields.
 	Partial bool `json:"partial,omitempty"`
 	Pruned  *int `json:"pruned,omitempty"`
 	// Keys maps each SCOPE.COLLECTION to the file that lists the keys of its pruned documents. The
-	// files are in Folder. Release 1.1 added this field.
+	// files are in Folder.
 	Keys map[string]string `json:"keys,omitempty"`
 }

@@ -29,14 +29,14 @@ type Profile struct {
 	Settings string
 	// Managers is the number of managers that the cluster should have, or 0 if that is unknown.
 	Managers int
-	// URLs are the URLs of all managers that the cluster should have, if they are known. Since 1.2.
+	// URLs are the URLs of all managers that the cluster should have, if they are known.
 	//
 	// They tell the leader which machine a missing manager belongs on. That matters when a machine
 	// asks for permission to shut down while a manager is missing. If the missing manager is the
 	// machine's own, the leader can still agree, because no further manager is lost.
 	URLs []string
 	// Expiring describes the manager's certificates that expire soon. While the manager is a
-	// standby, it is published as [Standby].Expiring, for the leader to report. Since 1.3.
+	// standby, it is published as [Standby].Expiring, for the leader to report.
 	Expiring string
 }
 

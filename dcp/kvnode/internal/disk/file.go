@@ -35,11 +35,8 @@ const (
 	stateKey    = "state"
 	headerKey   = "header"
 	manifestKey = "manifest"
-	// oldCleanKey is where releases that predate [State] record a clean shutdown. Writing a State
-	// deletes the key. If the key is present, an old release was therefore the last to use the
-	// file, and the stored State may be outdated.
-	//
-	// Old releases ignore State, so they treat every shutdown of a newer release as unclean.
+	// oldCleanKey marks a clean shutdown in a file that was last written without a [State]. Writing
+	// a State deletes the key. So if the key is present, any stored State may be outdated.
 	oldCleanKey = "clean"
 )
 
@@ -356,8 +353,8 @@ func vbucketName(vb uint16) []byte { return binary.BigEndian.AppendUint16(nil, v
 // separately from prepares and abort markers, and the default collection separately from all other
 // collections.
 //
-// Keys of the default collection are stored without their collection id, for compatibility with
-// files that predate collections.
+// Keys of the default collection are stored without their collection id, so that files without
+// collections need no conversion.
 type place int
 
 const (

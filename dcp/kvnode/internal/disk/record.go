@@ -13,8 +13,7 @@ import (
 const (
 	recordVersion = 1
 	// recordWithCollections replaces recordVersion in the header of a vbucket that has collections
-	// besides the default one. The layout is the same. The different number only stops release 0.1
-	// from opening the vbucket, because that release would ignore the other collections.
+	// besides the default one. The layout is the same.
 	recordWithCollections = 2
 	// Prefix is the number of bytes that [Seal] fills in.
 	Prefix = 1 + crc32.Size

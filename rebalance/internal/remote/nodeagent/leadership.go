@@ -18,14 +18,15 @@ type leader struct {
 	Manager string    `json:"manager,omitempty"`
 	// Left lists the clusters that the node belonged to before another cluster took it over, as
 	// abbreviated UUIDs separated by spaces. It lets the agent tell their managers that the node
-	// has left. Agents before 0.7 drop this field.
+	// has left.
 	//
 	// One entry wouldn't be enough, because a recovery can change the cluster's UUID several times
 	// in a row.
 	Left string `json:"left,omitempty"`
 	// MirroredSince is the token of the agent's copy of the store's records: see mirror.File. It is
 	// the ID of the first of an unbroken series of managers that have kept that copy up to date.
-	// Any other manager ends the series, and so does an older agent, which drops this field.
+	// Any other manager ends the series, and so does an agent with release 1.3, which drops this
+	// field.
 	MirroredSince string `json:"mirrored_since,omitempty"`
 }
 

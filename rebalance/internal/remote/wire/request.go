@@ -336,8 +336,7 @@ type Expect struct {
 // newer Demote, when the bucket's worker is started again, or when the manager is gone.
 type Demote struct {
 	VBuckets []uint16 `json:"vbuckets"`
-	// Wait is how long the agent waits for its engine before it answers. 0 means 1.5 s. Older
-	// agents always wait 1.5 s.
+	// Wait is how long the agent waits for its engine before it answers. 0 means 1.5 s.
 	Wait time.Duration `json:"wait,omitempty"`
 }
 

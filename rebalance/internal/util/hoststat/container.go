@@ -26,7 +26,7 @@ func rootDevice() uint64 {
 }
 
 // container returns what the engine's launcher has recorded about its container. The result is the
-// zero value if there is no such record, as with releases before 1.2.
+// zero value if there is no such record.
 func (m *Meter) container() (c Container) {
 	if json.Unmarshal([]byte(m.readText(ContainerFile)), &c) != nil {
 		return Container{}
@@ -37,8 +37,9 @@ func (m *Meter) container() (c Container) {
 // containerLimit returns the memory limit of the engine's container, or the zero value if none is
 // known.
 func (m *Meter) containerLimit() Space {
-	// Releases before 1.2 didn't record an engine's container. Assume that such an engine shares
-	// the agent's container, unless the agent has PID 1, and so has a container to itself.
+	// An engine that has run since before an upgrade may have no record of its container. Assume
+	// that such an engine shares the agent's container, unless the agent has PID 1, and so has a
+	// container to itself.
 	if !m.has(ContainerFile) && m.has(CgroupFile) && os.Getpid() != 1 {
 		return containerMemory(m.root)
 	}

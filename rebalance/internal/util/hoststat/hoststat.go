@@ -71,11 +71,11 @@ type Report struct {
 	// Stopped is when the engine last exited cleanly, by the machine's clock.
 	Stopped time.Time `json:"stopped,omitzero"`
 	// Problem is the content of [ProblemFile]. ProblemKind is the content of [ProblemKindFile] if
-	// there is a problem. Agents before 1.3 don't report the kind.
+	// there is a problem.
 	Problem     string `json:"problem,omitempty"`
 	ProblemKind string `json:"problem_kind,omitempty"`
 	// HasUsers and LacksUsers report whether [UsersFile] contains any account. Both are false if
-	// that is unknown, as with agents older than 0.8.
+	// that is unknown.
 	HasUsers   bool `json:"has_users,omitempty"`
 	LacksUsers bool `json:"lacks_users,omitempty"`
 	// Lookups and Unwritable report problems of the agent itself, which fills them in. Lookups

@@ -77,8 +77,8 @@ func (ck *checker) password() {
 }
 
 // bucketNames warns about configured buckets whose names aren't allowed for new buckets. This is
-// only a warning because the bucket may exist already: Shearpin's embedded nodes accepted such
-// names in earlier releases.
+// only a warning because the bucket may exist already on embedded nodes, which still open such a
+// bucket.
 func (ck *checker) bucketNames() {
 	for i, b := range ck.c.Buckets {
 		if err := kv.CheckBucketName(b.Name); err != nil && b.Name != "" {

@@ -18,9 +18,6 @@ import (
 // RetiredManagersFile is the name of the file that lists the managers that must never become leader
 // again, by their peer_tls certificates. It is in the same folder as the manager's configuration
 // file.
-//
-// The name is fixed rather than configurable, because older releases would reject the extra
-// configuration key, which would prevent a rollback.
 const RetiredManagersFile = "retired-managers.pem"
 
 // Profile returns what this manager publishes to the other managers, including its own ID and the

@@ -33,8 +33,6 @@ import (
 // The gate is enforced through the privileges in privilegesFile, and is stored in that same file so
 // that the two can never disagree. The entry for [keeperUser] holds the gate in an extra field. The
 // engine ignores that field.
-//
-// Release 0.6 drops the field when it rewrites the file, and so opens all buckets.
 type gate struct {
 	// Start is a random ID that is generated whenever the engine starts and its buckets are closed
 	// to applications. A different value shows that the engine has restarted.

@@ -25,7 +25,7 @@ type launch struct {
 }
 
 func (c *Config) readLaunch() (l launch) {
-	text, _ := os.ReadFile(c.path(launchFile)) // releases before 1.2 don't write it
+	text, _ := os.ReadFile(c.path(launchFile)) // an engine that has run since before an upgrade may have none
 	if json.Unmarshal(text, &l) != nil {
 		return launch{}
 	}

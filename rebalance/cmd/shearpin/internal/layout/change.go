@@ -30,7 +30,7 @@ type Change struct {
 	Promoted []string `json:"promoted,omitempty"`
 	// IntoEtcd means that the only manager's store moves into a new etcd.
 	IntoEtcd bool `json:"into_etcd,omitempty"`
-	// Recovery is nil unless etcd has lost its quorum permanently. It was added in 0.6.
+	// Recovery is nil unless etcd has lost its quorum permanently.
 	Recovery *Recovery `json:"recovery,omitempty"`
 }
 

@@ -18,7 +18,7 @@ const (
 	// ReadToken lets Prometheus read the metrics of managers and agents.
 	ReadToken = "read.token"
 	// SoleMember is the name of a subfolder of [Private]. It holds the configuration files for the
-	// phase of a [Recovery] in which etcd has only one member. It was added in 0.6.
+	// phase of a [Recovery] in which etcd has only one member.
 	SoleMember = "alone"
 )
 
@@ -123,8 +123,7 @@ func CopyFile(from, to string, mode fs.FileMode) error {
 
 // ProgressFolder is the subfolder of the private folder that records how far an unfinished rolling
 // restart or upgrade has got. It has a marker file for each stage that a host has reached, and a
-// file "command" with the command line that continues the work. The folder was added in 0.6, and
-// the file "command" in 0.7.
+// file "command" with the command line that continues the work.
 const ProgressFolder = "rolling"
 
 // Progress returns the path of the [ProgressFolder] in dir, which records how far an unfinished

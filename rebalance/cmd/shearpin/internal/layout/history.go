@@ -14,8 +14,8 @@ import (
 // history to all machines that are up. So a folder is up to date if its history contains the last
 // line of every machine's history. This works without a leader or a quorum.
 //
-// The machines store the history in /var/lib/shearpin-machines. Releases before 0.7 keep no history
-// at all.
+// The machines store the history in /var/lib/shearpin-machines. A cluster that was set up long ago
+// may have none.
 const (
 	History = "history"
 	// Rebuilt is a marker file. It means that the [Private] folder was lost, and has been rebuilt

@@ -179,7 +179,7 @@ func (c *Cluster) setAddresses(name string, others []string) {
 	if c.Addresses == nil {
 		c.Addresses = map[string][]string{}
 	}
-	c.Format, c.Addresses[name] = format, others // an earlier release would issue certificates without them
+	c.Format, c.Addresses[name] = format, others // the first format has no further addresses
 }
 
 // AllAddresses returns all addresses that the certificates of h cover, starting with

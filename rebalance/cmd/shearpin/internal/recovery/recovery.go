@@ -22,8 +22,7 @@ import (
 )
 
 // Lost lists the nodes that were declared lost the last time that the cluster was rebuilt from its
-// survivors. It is saved in the store once those nodes have been failed over. Releases before 0.6
-// ignore it.
+// survivors. It is saved in the store once those nodes have been failed over.
 //
 // Managers only use it to warn the operator if a lost machine comes back, so a stale or missing
 // record does little harm.

@@ -36,8 +36,8 @@ type Rolling struct {
 	Abandon bool
 
 	// Program is the path of the shearpin executable on the operator's machine. The plan runs it to
-	// talk to the managers, because the executables on the cluster's machines may be from an
-	// earlier release.
+	// talk to the managers, because the executables on the cluster's machines may be from the
+	// previous release.
 	Program string
 	// Timeout limits each wait for the cluster or a machine. AddBackTimeout limits the wait for a
 	// restarted engine before its node is added back. That wait is extended for as long as the
@@ -97,7 +97,7 @@ func (r *Rolling) owns(mark string) bool { return strings.HasSuffix(mark, r.mark
 // unfinishedCommand returns the command line that continues an unfinished rolling restart or
 // upgrade, or "" if the folder records none.
 func unfinishedCommand(dir string) string {
-	command, _ := os.ReadFile(filepath.Join(layout.Progress(dir), "command")) // 0.6 doesn't write the file
+	command, _ := os.ReadFile(filepath.Join(layout.Progress(dir), "command")) // it is missing unless work is unfinished
 	return string(command)
 }
 

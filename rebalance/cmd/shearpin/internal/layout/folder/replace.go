@@ -107,8 +107,8 @@ func NewSecrets(c *layout.Cluster, dir string) error {
 }
 
 // restoreSecrets copies any secrets that the private folder lacks from the first manager's folder.
-// It is not an error if the token for Prometheus is missing there too, because earlier releases
-// didn't create that token.
+// It is not an error if the token for Prometheus is missing there too, because not every cluster
+// has that token.
 func restoreSecrets(c *layout.Cluster, dir string) error {
 	privateDir := filepath.Join(dir, layout.Private)
 	if err := atomicfile.MkdirAll(privateDir, 0o700); err != nil {

@@ -25,8 +25,7 @@ type tree map[string]entry
 
 type entry struct {
 	mode fs.FileMode
-	// modified is the file's modification time. We preserve it only because another operator may
-	// use release 0.7, whose commands compare modification times.
+	// modified is the file's modification time. It is restored together with the content.
 	modified time.Time
 	content  []byte
 }

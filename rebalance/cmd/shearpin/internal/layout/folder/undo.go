@@ -14,7 +14,7 @@ import (
 )
 
 // undo is the subdirectory of the private folder that holds snapshots of the operator's folder, as
-// tar archives. It was added in 0.7.
+// tar archives.
 //
 // A command edits the folder first, and then runs a plan that changes the machines. It takes a
 // snapshot beforehand, so that the edits can be undone if the plan never gets that far. Just before

@@ -99,7 +99,7 @@ func Write(c *layout.Cluster, dir string, renew bool) error {
 	return c.Store(privateDir) // last, so that a call that has failed can be repeated
 }
 
-// WriteAccess writes the files of [layout.Access], which folders from earlier releases lack.
+// WriteAccess writes the files of [layout.Access], which an old folder may lack.
 func WriteAccess(dir string) error {
 	privateDir := filepath.Join(dir, layout.Private)
 	return errors.Join(atomicfile.MkdirAll(filepath.Join(dir, layout.AccessFolder), 0o700),

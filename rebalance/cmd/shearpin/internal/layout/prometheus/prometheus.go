@@ -100,8 +100,8 @@ func writeTargets(path string, hosts []layout.Host, port int) error {
 }
 
 // WithoutReadToken returns the paths of the agents' and managers' configuration files that don't
-// mention the token with which Prometheus reads metrics. Files that an earlier release generated
-// may lack it.
+// mention the token with which Prometheus reads metrics. An upgrade doesn't add it to existing
+// files.
 func WithoutReadToken(c *layout.Cluster, dir string) (paths []string, err error) {
 	for _, h := range c.Hosts {
 		names := []string{"agent.yaml"}

@@ -26,7 +26,7 @@ mark() {
 }
 
 # fetch_marks HOST ADDRESS replaces the folder's copy, unless the machine is down or has no record.
-# Before 0.8, only the folder had marks. A machine whose turn was interrupted has the latest command.
+# A machine whose turn was interrupted has the latest command.
 interrupted=''
 fetch_marks() {
   is_up "$2" || return 0
