@@ -288,22 +288,22 @@ func (cc *consumerConn) perform(c *actors.Context) {
 	cc.enter(cc.machine.phase)
 	for _, e := range cc.machine.takeEffects() {
 		switch e := e.(type) {
-		case RawInject:
+		case injectEffect:
 			cc.flight.recordInjection(cc.now, e.To, e.Frame)
 			if err := cc.relay.Inject(e.To, e.Frame); err != nil && !cc.lost {
 				cc.handleRelayStopped(c, err)
 				return
 			}
-		case RawAnswer:
+		case answerEffect:
 			cc.reply(e.Call, e.Errs)
-		case RawStreamEnded:
+		case streamEndedEffect:
 			cc.log.Info("stream_ended", "vb", e.VB, "stream_opaque", e.Opaque, "reason", e.Reason)
 			c.Send(cc.env.replicator.Load(), streamEnd{vb: e.VB, reason: e.Reason})
-		case RawWatch:
+		case watchEffect:
 			cc.relay.Watch(e.VBs)
-		case RawShutDone:
+		case shutDoneEffect:
 			cc.reply(e.Call, nil)
-		case RawCrash:
+		case crashEffect:
 			cc.handleCrashed(RoleConsumer, e.Reason)
 			return
 		}

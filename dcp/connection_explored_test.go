@@ -11,7 +11,7 @@ import (
 	"github.com/shearpin/shearpin/dcp/relay"
 )
 
-// Bugs found by the exploration in test/explore, one test each.
+// Bugs found by the exploration (explore_test.go), one test each.
 
 func TestTheTakeoverTimeoutStartsAtTheAddStreamResponse(t *testing.T) {
 	s := newScript(t)

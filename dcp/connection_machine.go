@@ -44,7 +44,7 @@ type consumerMachine struct {
 	// ended, if set, is called for every STREAM_END, even a malformed one. Its second argument says
 	// which of the vbucket's streams the frame refers to; see [vbucket.endOf].
 	ended func(f mcbp.Frame, of string)
-	out   []RawEffect
+	out   []replicationEffect
 }
 
 // connPhase is the state of the connection as a whole.
@@ -208,9 +208,9 @@ func newConsumerMachine(limits Limits) *consumerMachine {
 
 // takeEffects returns the actions that the connection process must now carry out, such as sending a
 // frame or answering a call, and clears the list.
-func (m *consumerMachine) takeEffects() []RawEffect {
+func (m *consumerMachine) takeEffects() []replicationEffect {
 	if m.watchStale && m.phase != phaseCrashed {
-		m.emit(RawWatch{VBs: m.watchedVBuckets()})
+		m.emit(watchEffect{VBs: m.watchedVBuckets()})
 	}
 	m.watchStale = false
 	out := m.out
@@ -218,7 +218,7 @@ func (m *consumerMachine) takeEffects() []RawEffect {
 	return out
 }
 
-func (m *consumerMachine) emit(e RawEffect) { m.out = append(m.out, e) }
+func (m *consumerMachine) emit(e replicationEffect) { m.out = append(m.out, e) }
 
 // crash ends the connection with reason, which is the only way to recover when the engines are out
 // of step. No further events are processed.
@@ -227,7 +227,7 @@ func (m *consumerMachine) crash(reason error) {
 		return
 	}
 	m.phase = phaseCrashed
-	m.emit(RawCrash{Reason: reason})
+	m.emit(crashEffect{Reason: reason})
 }
 
 // handleOpened is called once the sockets are connected to each other. It starts the calls that
@@ -280,7 +280,7 @@ func (m *consumerMachine) refuse(id callID, changes []streamChange, err error) {
 	for _, change := range changes {
 		errs[change.VB] = err
 	}
-	m.emit(RawAnswer{Call: id, Errs: errs})
+	m.emit(answerEffect{Call: id, Errs: errs})
 }
 
 // startNext begins a vbucket's next operation. Operations with nothing to do finish at once.
@@ -324,7 +324,7 @@ func (m *consumerMachine) send(op *streamOp, now time.Time) {
 		op.vb.forget()
 		m.watchStale = true
 		m.setState(op.vb, state)
-		m.emit(RawInject{To: relay.Consumer, Frame: mcbp.AddStream{VBucket: op.vb.vb, Opaque: opaque, Flags: flags}.Append(nil)})
+		m.emit(injectEffect{To: relay.Consumer, Frame: mcbp.AddStream{VBucket: op.vb.vb, Opaque: opaque, Flags: flags}.Append(nil)})
 	case opClose:
 		if !m.opaques.hasRoom(2, now) {
 			m.waitingForOpaque = append(m.waitingForOpaque, op)
@@ -334,8 +334,8 @@ func (m *consumerMachine) send(op *streamOp, now time.Time) {
 		producer, _ := m.opaques.issue(sentRequest{op: op, opcode: mcbp.OpDCPCloseStream, role: RoleProducer}, now)
 		op.consumerOpaque, op.producerOpaque = consumer, producer
 		m.setState(op.vb, streamClosing)
-		m.emit(RawInject{To: relay.Consumer, Frame: closeStreamFrame(op.vb.vb, consumer)})
-		m.emit(RawInject{To: relay.Producer, Frame: closeStreamFrame(op.vb.vb, producer)})
+		m.emit(injectEffect{To: relay.Consumer, Frame: closeStreamFrame(op.vb.vb, consumer)})
+		m.emit(injectEffect{To: relay.Producer, Frame: closeStreamFrame(op.vb.vb, producer)})
 	}
 	m.pending[op] = struct{}{}
 }
@@ -402,7 +402,7 @@ func (m *consumerMachine) handleControl(f mcbp.Frame) relay.Verdict {
 		return relay.Pass
 	}
 	c.Value = "1"
-	m.emit(RawInject{To: relay.Producer, Frame: c.Append(nil)})
+	m.emit(injectEffect{To: relay.Producer, Frame: c.Append(nil)})
 	return relay.Drop
 }
 
@@ -469,7 +469,7 @@ func (m *consumerMachine) ownEnd(v *vbucket, opaque mcbp.Opaque, reason mcbp.End
 	case streamLive:
 		v.failDependents(nil, reason)
 		if v.setupCall == nil {
-			m.emit(RawStreamEnded{VB: v.vb, Opaque: opaque, Reason: reason})
+			m.emit(streamEndedEffect{VB: v.vb, Opaque: opaque, Reason: reason})
 		}
 		m.setState(v, streamNone)
 	case streamClosing:
@@ -652,7 +652,7 @@ func (m *consumerMachine) streamRequestAnswer(f mcbp.Frame, now time.Time) relay
 			if answer, err := mcbp.ParseStreamRequestAnswer(f); err == nil {
 				op.refused.Seqno = answer.Rollback
 			}
-			m.emit(RawInject{To: relay.Consumer, Frame: mcbp.Response(f, mcbp.StatusTemporaryFailure).Frame()})
+			m.emit(injectEffect{To: relay.Consumer, Frame: mcbp.Response(f, mcbp.StatusTemporaryFailure).Frame()})
 			return relay.Drop
 		}
 		op.rolledBack = true
@@ -779,7 +779,7 @@ func (m *consumerMachine) answer(call *streamCall) {
 		}
 		v.dependentCalls = slices.DeleteFunc(v.dependentCalls, func(c *streamCall) bool { return c == call })
 	}
-	m.emit(RawAnswer{Call: call.id, Errs: call.errs})
+	m.emit(answerEffect{Call: call.id, Errs: call.errs})
 }
 
 func (c *streamCall) fail(vb uint16, err error) {
@@ -817,7 +817,7 @@ func (v *vbucket) failDependents(closer *streamCall, reason mcbp.EndReason) {
 func (m *consumerMachine) shut(id callID, now time.Time) {
 	switch m.phase {
 	case phaseShut:
-		m.emit(RawShutDone{Call: id})
+		m.emit(shutDoneEffect{Call: id})
 		return
 	case phaseShutting:
 		m.shutBy = append(m.shutBy, id)
@@ -859,7 +859,7 @@ func (m *consumerMachine) closeAtConsumer(v *vbucket, now time.Time) {
 	v.op = op
 	m.setState(v, streamClosing)
 	m.pending[op] = struct{}{}
-	m.emit(RawInject{To: relay.Consumer, Frame: closeStreamFrame(v.vb, opaque)})
+	m.emit(injectEffect{To: relay.Consumer, Frame: closeStreamFrame(v.vb, opaque)})
 }
 
 // leaveProducer stops waiting for the producer during a planned stop. Every CLOSE_STREAM that the
@@ -905,7 +905,7 @@ func (m *consumerMachine) shutIfQuiet() {
 	}
 	m.phase = phaseShut
 	for _, id := range m.shutBy {
-		m.emit(RawShutDone{Call: id})
+		m.emit(shutDoneEffect{Call: id})
 	}
 	m.shutBy = nil
 }

@@ -24,14 +24,14 @@ type script struct {
 	now      time.Time
 	sent     map[relay.Side][]mcbp.Frame
 	answers  map[callID]map[uint16]error
-	ended    []RawStreamEnded
+	ended    []streamEndedEffect
 	watched  []uint16
 	shut     []callID
 	crash    error
 	calls    callID
 	seen     map[uint16]uint64
 	stuck    map[relay.Side]bool
-	reported func(RawEffect)
+	reported func(replicationEffect)
 	// states are the states that the machine has reported.
 	states map[uint16]streamState
 }
@@ -61,19 +61,19 @@ func (s *script) perform() {
 		}
 		require.NoError(s.t, s.crash, "nothing may follow a crash")
 		switch e := e.(type) {
-		case RawInject:
+		case injectEffect:
 			s.sent[e.To] = append(s.sent[e.To], e.Frame)
-		case RawAnswer:
+		case answerEffect:
 			_, twice := s.answers[e.Call]
 			require.False(s.t, twice, "call %d answered twice", e.Call)
 			s.answers[e.Call] = maps.Clone(e.Errs)
-		case RawStreamEnded:
+		case streamEndedEffect:
 			s.ended = append(s.ended, e)
-		case RawWatch:
+		case watchEffect:
 			s.watched = e.VBs
-		case RawShutDone:
+		case shutDoneEffect:
 			s.shut = append(s.shut, e.Call)
-		case RawCrash:
+		case crashEffect:
 			s.crash = e.Reason
 		}
 	}
@@ -635,7 +635,7 @@ func TestProducersCheckConsumerLivenessAtMostOncePerSecond(t *testing.T) {
 		}
 		assert.Equal(t, relay.Drop, verdict, text)
 		frame := mcbp.Frame(mcbp.Control{Opaque: streamOpaque(3), Key: "set_noop_interval", Value: want}.Append(nil))
-		assert.Equal(t, []RawEffect{RawInject{To: relay.Producer, Frame: frame}}, m.takeEffects(), text)
+		assert.Equal(t, []replicationEffect{injectEffect{To: relay.Producer, Frame: frame}}, m.takeEffects(), text)
 	}
 	assert.Equal(t, relay.Pass,
 		newScript(t).m.handleFrame(relay.Consumer, mcbp.Control{Key: "enable_noop", Value: "true"}.Append(nil), time.Time{}))

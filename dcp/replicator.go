@@ -331,7 +331,7 @@ func (r *replicator) handleAnswer(msg actors.Response) {
 // The manager gets these events separately, and must still get them after the replies.
 func (r *replicator) announce() {
 	for _, e := range r.machine.out[r.announced:] {
-		events, _ := e.(RawPublish)
+		events, _ := e.(publishEffect)
 		if crash, ok := events.Event.(ReplicationCrashed); ok {
 			crash.VBs = slices.Clone(crash.VBs) // the manager gets the original
 			r.env.events.Publish(crash)
@@ -346,16 +346,16 @@ func (r *replicator) perform(c *actors.Context) error {
 	r.announced = 0
 	for _, e := range r.machine.take() {
 		switch e := e.(type) {
-		case RawJoin:
+		case joinEffect:
 			r.log.Info("link_up", "incarnation", r.machine.incarnation)
 			c.Send(r.machine.consumer.pid, joinProducer{conn: r.producer, pid: r.machine.producer.pid})
-		case RawForward:
+		case forwardEffect:
 			c.Request(r.machine.consumer.pid, answerLimit, changeStreams{changes: e.Changes}, e.Call)
-		case RawReply:
+		case replyEffect:
 			r.callers.take(e.Call).Reply(streamsReply{errs: e.Errs, err: e.Err, incarnation: e.Incarnation})
-		case RawPublish:
+		case publishEffect:
 			r.publish(c, e.Event)
-		case RawCloseConsumer:
+		case closeConsumerEffect:
 			c.Exit(r.machine.consumer.pid, e.Reason)
 		}
 	}

@@ -32,7 +32,7 @@ type replicatorMachine struct {
 	calls  map[callID]*replicatorCall
 	fences []fence
 	shut   bool
-	out    []RawEffect
+	out    []replicationEffect
 }
 
 // connection is one of the two connection processes.
@@ -61,13 +61,13 @@ func newReplicatorMachine(replication Replication, limits Limits) *replicatorMac
 	return &replicatorMachine{replication: replication, limits: limits.withDefaults(), calls: map[callID]*replicatorCall{}}
 }
 
-func (m *replicatorMachine) take() []RawEffect {
+func (m *replicatorMachine) take() []replicationEffect {
 	out := m.out
 	m.out = nil
 	return out
 }
 
-func (m *replicatorMachine) emit(e RawEffect) { m.out = append(m.out, e) }
+func (m *replicatorMachine) emit(e replicationEffect) { m.out = append(m.out, e) }
 
 func (m *replicatorMachine) side(role string) *connection {
 	if role == RoleConsumer {
@@ -83,7 +83,7 @@ func (m *replicatorMachine) handleStarted(role string, pid *actors.PID, now time
 	if role == RoleConsumer {
 		m.incarnation++
 		m.crashed = nil
-		m.emit(RawPublish{Event: ConsumerStarted{Link: m.replication, Incarnation: m.incarnation, At: now}})
+		m.emit(publishEffect{Event: ConsumerStarted{Link: m.replication, Incarnation: m.incarnation, At: now}})
 	}
 }
 
@@ -102,7 +102,7 @@ var errNotAdmitted = errors.New("the consumer doesn't admit clients")
 // until that call returns.
 func (m *replicatorMachine) handleConsumerNotAdmitted() {
 	for _, f := range m.fences {
-		m.emit(RawReply{Call: f.id, Err: errNotAdmitted})
+		m.emit(replyEffect{Call: f.id, Err: errNotAdmitted})
 	}
 	m.fences = nil
 }
@@ -124,8 +124,8 @@ func (m *replicatorMachine) handleOpened(role string, pid *actors.PID, now time.
 	m.joined = true
 	m.refused = nil
 	m.silent = nil
-	m.emit(RawJoin{})
-	m.emit(RawPublish{Event: ReplicationUp{Link: m.replication, Incarnation: m.incarnation, At: now}})
+	m.emit(joinEffect{})
+	m.emit(publishEffect{Event: ReplicationUp{Link: m.replication, Incarnation: m.incarnation, At: now}})
 	for _, call := range m.sortedCalls() {
 		m.forward(call)
 	}
@@ -136,7 +136,7 @@ func (m *replicatorMachine) answerFences() {
 		if m.incarnation <= f.after {
 			return false
 		}
-		m.emit(RawReply{Call: f.id})
+		m.emit(replyEffect{Call: f.id})
 		return true
 	})
 }
@@ -146,17 +146,17 @@ func (m *replicatorMachine) forward(call *replicatorCall) {
 		return
 	}
 	call.forwarded = true
-	m.emit(RawForward{Call: call.id, Changes: call.changes})
+	m.emit(forwardEffect{Call: call.id, Changes: call.changes})
 }
 
 // request accepts a call.
 func (m *replicatorMachine) request(id callID, changes []streamChange, now time.Time) {
 	if m.shut {
-		m.emit(RawReply{Call: id, Err: m.replication.wrap(ErrShut)})
+		m.emit(replyEffect{Call: id, Err: m.replication.wrap(ErrShut)})
 		return
 	}
 	if !m.joined && m.silent != nil {
-		m.emit(RawReply{Call: id, Err: m.replication.wrap(&NotConnectedError{Err: m.silent})})
+		m.emit(replyEffect{Call: id, Err: m.replication.wrap(&NotConnectedError{Err: m.silent})})
 		return
 	}
 	call := &replicatorCall{id: id, changes: changes, expires: now.Add(m.limits.Join)}
@@ -175,7 +175,7 @@ func (m *replicatorMachine) handleAnswer(id callID, errs map[uint16]error) {
 	for vb, err := range errs {
 		errs[vb] = m.replication.wrap(err)
 	}
-	m.emit(RawReply{Call: id, Errs: errs, Incarnation: m.incarnation})
+	m.emit(replyEffect{Call: id, Errs: errs, Incarnation: m.incarnation})
 }
 
 // handleCallFailure fails a call to which the consumer connection will never reply, for example
@@ -185,8 +185,8 @@ func (m *replicatorMachine) handleCallFailure(id callID, err error) {
 		return
 	}
 	delete(m.calls, id)
-	m.emit(RawReply{Call: id, Err: m.replication.wrap(err), Incarnation: m.incarnation})
-	m.emit(RawCloseConsumer{Reason: &CrashError{Role: RoleConsumer, Err: err}})
+	m.emit(replyEffect{Call: id, Err: m.replication.wrap(err), Incarnation: m.incarnation})
+	m.emit(closeConsumerEffect{Reason: &CrashError{Role: RoleConsumer, Err: err}})
 }
 
 // handleDown handles the death of a connection process. The first abnormal reason is the true
@@ -209,17 +209,17 @@ func (m *replicatorMachine) handleDown(role string, pid *actors.PID, reason erro
 	for _, call := range m.sortedCalls() {
 		if call.forwarded {
 			delete(m.calls, call.id)
-			m.emit(RawReply{Call: call.id, Err: m.replication.wrap(reason), Incarnation: m.incarnation})
+			m.emit(replyEffect{Call: call.id, Err: m.replication.wrap(reason), Incarnation: m.incarnation})
 		}
 	}
 	switch {
 	case wanted:
 		return
 	case errors.Is(reason, ErrFenced):
-		m.emit(RawPublish{Event: ReplicationFenced{Link: m.replication, Incarnation: m.incarnation, At: now}})
+		m.emit(publishEffect{Event: ReplicationFenced{Link: m.replication, Incarnation: m.incarnation, At: now}})
 		return
 	}
-	m.emit(RawPublish{Event: ReplicationCrashed{
+	m.emit(publishEffect{Event: ReplicationCrashed{
 		Link: m.replication, Incarnation: m.incarnation, Reason: m.replication.wrap(reason), VBs: NamedVBuckets(reason), At: now,
 	}})
 }
@@ -230,7 +230,7 @@ func (m *replicatorMachine) cancelWaiting(err error) {
 	for _, call := range m.sortedCalls() {
 		if !call.forwarded {
 			delete(m.calls, call.id)
-			m.emit(RawReply{Call: call.id, Err: m.replication.wrap(err)})
+			m.emit(replyEffect{Call: call.id, Err: m.replication.wrap(err)})
 		}
 	}
 }
@@ -252,7 +252,7 @@ func (m *replicatorMachine) fence(id callID) {
 // with the given number. That is the case as soon as any later connection has opened.
 func (m *replicatorMachine) fenceAfter(id callID, incarnation uint64) {
 	if len(m.fences) >= m.limits.Calls {
-		m.emit(RawReply{
+		m.emit(replyEffect{
 			Call: id, Err: m.replication.wrap(&OverloadedError{What: "pending fences on the replication", Limit: m.limits.Calls}),
 		})
 		return
@@ -263,7 +263,7 @@ func (m *replicatorMachine) fenceAfter(id callID, incarnation uint64) {
 	case m.incarnation > incarnation:
 		m.answerFences()
 	default:
-		m.emit(RawCloseConsumer{Reason: ErrFenced})
+		m.emit(closeConsumerEffect{Reason: ErrFenced})
 	}
 }
 
@@ -281,7 +281,7 @@ func (m *replicatorMachine) disconnect(reason *CrashError) {
 	m.silent = reason.Err
 	m.cancelWaiting(&NotConnectedError{Err: reason.Err})
 	if m.joined {
-		m.emit(RawCloseConsumer{Reason: reason})
+		m.emit(closeConsumerEffect{Reason: reason})
 	}
 }
 
@@ -311,7 +311,7 @@ func (m *replicatorMachine) tick(now time.Time) {
 		if m.refused != nil {
 			err.Err = m.refused
 		}
-		m.emit(RawReply{Call: call.id, Err: m.replication.wrap(err)})
+		m.emit(replyEffect{Call: call.id, Err: m.replication.wrap(err)})
 	}
 }
 

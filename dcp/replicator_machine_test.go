@@ -16,19 +16,19 @@ type replicatorHarness struct {
 	m                  *replicatorMachine
 	now                time.Time
 	consumer, producer *actors.PID
-	answers            map[callID]RawReply
+	answers            map[callID]replyEffect
 	forwarded          []callID
 	joins              int
 	events             []Event
 	closed             []error
-	reported           func(RawEffect)
+	reported           func(replicationEffect)
 }
 
 func newReplicatorHarness(t *testing.T) *replicatorHarness {
 	t.Helper()
 	h := &replicatorHarness{
 		t: t, m: newReplicatorMachine(Replication{Bucket: "orders", Producer: "n0", Consumer: "n3"}, Limits{}),
-		now: time.Unix(1, 0), answers: map[callID]RawReply{},
+		now: time.Unix(1, 0), answers: map[callID]replyEffect{},
 	}
 	h.restart()
 	return h
@@ -55,18 +55,18 @@ func (h *replicatorHarness) perform() {
 			h.reported(e)
 		}
 		switch e := e.(type) {
-		case RawJoin:
+		case joinEffect:
 			h.joins++
 			assert.Same(h.t, h.consumer, h.m.consumer.pid)
 			assert.Same(h.t, h.producer, h.m.producer.pid)
-		case RawForward:
+		case forwardEffect:
 			h.forwarded = append(h.forwarded, e.Call)
-		case RawReply:
+		case replyEffect:
 			require.NotContains(h.t, h.answers, e.Call, "answered twice")
 			h.answers[e.Call] = e
-		case RawPublish:
+		case publishEffect:
 			h.events = append(h.events, e.Event)
-		case RawCloseConsumer:
+		case closeConsumerEffect:
 			h.closed = append(h.closed, e.Reason)
 		}
 	}

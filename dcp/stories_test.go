@@ -218,21 +218,21 @@ var (
 func playConnection(p *player) (func(event), func() string) {
 	s := newScript(p.t)
 	var counts machineCounts
-	s.reported = func(e RawEffect) {
+	s.reported = func(e replicationEffect) {
 		switch e := e.(type) {
-		case RawInject:
+		case injectEffect:
 			text := fmt.Sprintf("to %s: %v vb=%d opaque=%v", roleOf(e.To), e.Frame.Opcode(), e.Frame.VBucket(), e.Frame.Opaque())
 			if x := e.Frame.Extras(); len(x) > 0 && x[3] == 1 {
 				text += " takeover"
 			}
 			p.sayf("%s", text)
-		case RawAnswer:
+		case answerEffect:
 			p.handleAnswer(e.Call, nil, e.Errs)
-		case RawStreamEnded:
+		case streamEndedEffect:
 			p.sayf("published: the stream of vb %d has ended: %v", e.VB, e.Reason)
-		case RawShutDone:
+		case shutDoneEffect:
 			p.sayf("call %d: stopped", e.Call)
-		case RawCrash:
+		case crashEffect:
 			p.sayf("crash: %v", e.Reason)
 		}
 	}
@@ -357,21 +357,21 @@ func packetOf(e event, last func(op mcbp.Opcode, vb uint16) mcbp.Frame) *mcbp.Pa
 func playReplicator(p *player) (func(event), func() string) {
 	harness := newReplicatorHarness(p.t)
 	var calls callID
-	harness.reported = func(e RawEffect) {
+	harness.reported = func(e replicationEffect) {
 		switch e := e.(type) {
-		case RawJoin:
+		case joinEffect:
 			p.sayf("joins the two sockets")
-		case RawForward:
+		case forwardEffect:
 			p.sayf("to the connection: call %d", e.Call)
-		case RawReply:
+		case replyEffect:
 			p.handleAnswer(e.Call, e.Err, e.Errs)
-		case RawPublish:
+		case publishEffect:
 			text := strings.TrimPrefix(fmt.Sprintf("%T", e.Event), "dcp.")
 			if crash, ok := e.Event.(ReplicationCrashed); ok {
 				text += fmt.Sprintf(": %v, vbuckets %v", crash.Reason, crash.VBs)
 			}
 			p.sayf("published: %s", text)
-		case RawCloseConsumer:
+		case closeConsumerEffect:
 			p.sayf("closes the consumer connection: %v", e.Reason)
 		}
 	}

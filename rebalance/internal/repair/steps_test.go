@@ -578,7 +578,7 @@ func inEachScene(t *testing.T, explore func(t *testing.T, x *explorer)) {
 // test/sim/faults -aims does the latter with whole clusters. This command puts a deliberate bug
 // into each step of the argument, and requires that it is found:
 //
-//	go test -tags long ./test/explore -run TestMistakes -mistakes 99
+//	go test -tags long ./test/mistakes -mistakes 99
 func TestBetweenAnyTwoSteps(t *testing.T) {
 	inEachScene(t, func(t *testing.T, x *explorer) {
 		first := x.firstState(t, budget{

@@ -1,4 +1,6 @@
-package explore
+//go:build !race
+
+package dcp_test
 
 import (
 	"encoding/binary"

@@ -1,4 +1,6 @@
-package explore
+//go:build !race
+
+package dcp_test
 
 import (
 	"slices"
@@ -14,8 +16,8 @@ import (
 
 // The four most important mistakes are all about misinterpreting the end of a stream. They are
 // simulated here by showing the shipped machine another end than the real one, or none. To the
-// machine that is the same as deciding wrongly, and it needs no hook. TestMistakes makes the same
-// mistakes, and others, inside the machine; it has to compile each, so only .ci/soak runs it.
+// machine that is the same as deciding wrongly, and it needs no hook. Package test/mistakes makes
+// the same mistakes, and others, inside the machine; it has to compile each, so only .ci/soak does.
 
 // misreading is a mistake: the end that the machine sees instead of the real one; nil means none.
 type misreading func(v dcp.RawVBucket, end mcbp.Frame) mcbp.Frame

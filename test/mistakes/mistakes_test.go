@@ -1,4 +1,4 @@
-package explore
+package mistakes
 
 import (
 	"encoding/json"
@@ -7,6 +7,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"strconv"
 	"strings"
 	"testing"
 
@@ -18,14 +19,10 @@ import (
 	"github.com/shearpin/shearpin/test/seeds"
 )
 
-var (
-	mistakes = flag.Int("mistakes", 0,
-		"make this many of the deliberate mistakes in testdata/mistakes, chosen by the seed, and see that they are found")
-	ask = flag.String("explore.ask", "", "ask for one promise only, by its sentence")
-)
+var mistakes = flag.Int("mistakes", 0, "make this many of the deliberate mistakes in testdata, chosen by the seed, and see that they are found")
 
 // An exploration that finds nothing may just be unable to detect bugs. Each file in
-// testdata/mistakes is a mistake that somebody could make, or has made: a sentence about it, the
+// testdata is a mistake that somebody could make, or has made: a sentence about it, the
 // exploration that must find it, the invariant that it breaks, and the change to the code. An
 // overlay compiles the machines with it; the sources in the repository stay unchanged.
 type mistake struct {
@@ -37,7 +34,7 @@ type mistake struct {
 }
 
 // Package repair has two searches: inSyncRules, and betweenSteps followed by a scene. The others
-// are configurations of this package, or "./PACKAGE TEST".
+// are configurations of the exploration of package dcp, or "./PACKAGE TEST".
 const inSyncRules, betweenSteps = "in-sync", "steps: "
 
 // change replaces a piece of a file.
@@ -45,7 +42,7 @@ type change struct{ file, old, new string }
 
 func readMistakes(t *testing.T) []mistake {
 	t.Helper()
-	files, err := filepath.Glob(filepath.Join("testdata", "mistakes", "*.txt"))
+	files, err := filepath.Glob(filepath.Join("testdata", "*.txt"))
 	require.NoError(t, err)
 	require.NotEmpty(t, files)
 	all := make([]mistake, len(files))
@@ -113,7 +110,7 @@ func TestMistakes(t *testing.T) {
 	for i, m := range all {
 		t.Run(m.name, func(t *testing.T) {
 			if m.search != inSyncRules && !strings.HasPrefix(m.search, betweenSteps) && !strings.HasPrefix(m.search, "./") {
-				require.Contains(t, invariantNames, m.finds)
+				require.True(t, strings.Contains(referee(t), strconv.Quote(m.finds)), "the exploration has no invariant %q", m.finds)
 			}
 			require.NotEmpty(t, m.about)
 			changed := m.apply(t)
@@ -133,6 +130,14 @@ func TestMistakes(t *testing.T) {
 	}
 }
 
+// referee returns the source that names the invariants of the exploration of package dcp.
+func referee(t *testing.T) string {
+	t.Helper()
+	text, err := os.ReadFile("../../dcp/explore_tally_test.go")
+	require.NoError(t, err)
+	return string(text)
+}
+
 // make explores the machines with the mistake and returns the output of the search.
 func (m mistake) make(t *testing.T, changed map[string][]byte) (string, error) {
 	t.Helper()
@@ -147,7 +152,7 @@ func (m mistake) make(t *testing.T, changed map[string][]byte) (string, error) {
 	require.NoError(t, err)
 	file := filepath.Join(dir, "overlay.json")
 	require.NoError(t, os.WriteFile(file, overlay, 0o600))
-	search := []string{".", "-run=^TestExploration$", "-explore.config=" + m.search, "-explore.ask=" + m.finds}
+	search := []string{"../../dcp", "-run=^TestExploration$", "-explore.config=" + m.search, "-explore.ask=" + m.finds}
 	if m.search == inSyncRules {
 		search = []string{"../../rebalance/internal/repair", "-run=^TestInSyncRules", "-sync.depth=2"}
 	}

@@ -1,4 +1,6 @@
-package explore
+//go:build !race
+
+package dcp_test
 
 import (
 	"flag"
@@ -13,7 +15,7 @@ import (
 )
 
 var (
-	walks = flag.Int("explore.walks", long.Choose(100, 2000), "how many random walks to take; a quarter of them under the race detector")
+	walks = flag.Int("explore.walks", long.Choose(100, 2000), "how many random walks to take")
 	seed  = flag.Uint64("explore.seed", seeds.First(), "the first walk's seed; the others count on from it")
 )
 
@@ -48,11 +50,7 @@ func TestRandomWalks(t *testing.T) {
 	tally := newTally()
 	steps, longest := 0, 0
 	var choices []action
-	count := *walks
-	if raceEnabled {
-		count /= 4
-	}
-	for n := range count {
+	for n := range *walks {
 		rng := rand.New(rand.NewPCG(*seed+uint64(n), 0))
 		w := newWorld(&wild, tally)
 		// Each walk has its own frequency of rare actions.
@@ -76,5 +74,5 @@ func TestRandomWalks(t *testing.T) {
 		steps += len(path)
 		longest = max(longest, len(path))
 	}
-	t.Logf("%d walks, %d steps, the longest %d; %d cells", count, steps, longest, len(tally.cells))
+	t.Logf("%d walks, %d steps, the longest %d; %d cells", *walks, steps, longest, len(tally.cells))
 }

@@ -1,3 +1,5 @@
+//go:build !race
+
 package dcp
 
 import (
@@ -8,13 +10,11 @@ import (
 	"github.com/shearpin/shearpin/dcp/relay"
 )
 
+// This file lets the exploration (explore_test.go) drive the machines that we ship. The exploration
+// is in package dcp_test, so that its referee can't borrow their logic.
+
 // RawConsumer is the state machine of a replication connection, without the process that normally
-// runs it. It makes every decision about one replication connection but has no socket, goroutine or
-// clock: each method takes an event and its time, and returns the effects to carry out, in order.
-// It is the machine used in production, not a copy.
-//
-// RawConsumer and [RawReplicator] exist for exhaustive tests and for programs with their own I/O.
-// They are not safe for concurrent use.
+// runs it. Each method takes an event and its time, and returns the effects to carry out, in order.
 type RawConsumer struct{ machine *consumerMachine }
 
 type (
@@ -34,43 +34,21 @@ const (
 	RawTakeover = opTakeover
 )
 
-// RawEffect is an action that the caller must carry out.
-type RawEffect interface{ rawEffect() }
-
-// Effects of a [RawConsumer].
+// The effects of the two machines.
 type (
-	// RawInject writes a frame to one of the sockets, at a frame boundary in the relayed traffic.
-	RawInject struct {
-		To    relay.Side
-		Frame mcbp.Frame
-	}
-	// RawAnswer answers a call. The call succeeded for every vbucket that is not in Errs.
-	RawAnswer struct {
-		Call RawCall
-		Errs map[uint16]error
-	}
-	// RawStreamEnded reports that a live stream ended although no call closed it.
-	RawStreamEnded struct {
-		VB     uint16
-		Opaque mcbp.Opaque
-		Reason mcbp.EndReason
-	}
-	// RawWatch lists the vbuckets whose frames from the producer the caller must count from now on,
-	// for [RawTraffic].Progress.
-	RawWatch struct{ VBs []uint16 }
-	// RawCrash ends the connection. Close both sockets and fail every open call with the reason.
-	// The machine accepts no more events.
-	RawCrash struct{ Reason error }
-	// RawShutDone reports that a planned stop has finished.
-	RawShutDone struct{ Call RawCall }
+	RawEffect        = replicationEffect
+	RawInject        = injectEffect
+	RawAnswer        = answerEffect
+	RawStreamEnded   = streamEndedEffect
+	RawWatch         = watchEffect
+	RawCrash         = crashEffect
+	RawShutDone      = shutDoneEffect
+	RawJoin          = joinEffect
+	RawForward       = forwardEffect
+	RawReply         = replyEffect
+	RawPublish       = publishEffect
+	RawCloseConsumer = closeConsumerEffect
 )
-
-func (RawInject) rawEffect()      {}
-func (RawAnswer) rawEffect()      {}
-func (RawStreamEnded) rawEffect() {}
-func (RawWatch) rawEffect()       {}
-func (RawCrash) rawEffect()       {}
-func (RawShutDone) rawEffect()    {}
 
 // RawTraffic lets [RawConsumer.Tick] query the traffic on the sockets, to tell an operation that is
 // slow from one that is stuck.
@@ -133,9 +111,6 @@ func (c *RawConsumer) Streams() []uint16 { return c.machine.streams() }
 // RawReplicator is the state machine that sits between a [Manager] and the connections of one
 // replication. It forwards calls to the consumer connection, and makes sure that each gets a reply
 // even if a connection crashes.
-//
-// Like [RawConsumer], it does no I/O itself, and is meant for exhaustive tests and for programs
-// with their own I/O.
 type RawReplicator struct{ machine *replicatorMachine }
 
 // RawConn is one incarnation of a connection process.
@@ -143,38 +118,6 @@ type RawConn struct{ pid *actors.PID }
 
 // NewRawConn returns a new incarnation.
 func NewRawConn() *RawConn { return &RawConn{pid: new(actors.PID)} }
-
-// Effects of a [RawReplicator].
-type (
-	// RawJoin tells the caller to start relaying frames between the consumer's and the producer's
-	// socket, and then to call [RawConsumer.Opened].
-	RawJoin struct{}
-	// RawForward tells the caller to pass a call to [RawConsumer.Request], and later to pass the
-	// result to [RawReplicator.Answered].
-	RawForward struct {
-		Call    RawCall
-		Changes []RawChange
-	}
-	// RawReply is the result of [RawReplicator.Request] or [RawReplicator.Fence]. Err is set if the
-	// whole call failed, and Errs has the failures of individual vbuckets. Incarnation is the
-	// number of the consumer connection that got the call, counting from 1, or 0 if none did.
-	RawReply struct {
-		Call        RawCall
-		Errs        map[uint16]error
-		Err         error
-		Incarnation uint64
-	}
-	// RawPublish is an event for subscribers.
-	RawPublish struct{ Event Event }
-	// RawCloseConsumer ends the consumer connection, so that it is restarted.
-	RawCloseConsumer struct{ Reason error }
-)
-
-func (RawJoin) rawEffect()          {}
-func (RawForward) rawEffect()       {}
-func (RawReply) rawEffect()         {}
-func (RawPublish) rawEffect()       {}
-func (RawCloseConsumer) rawEffect() {}
 
 // NewRawReplicator returns the state machine of a replication that has no connections yet.
 func NewRawReplicator(replication Replication, limits Limits) *RawReplicator {

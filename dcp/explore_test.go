@@ -1,4 +1,6 @@
-package explore
+//go:build !race
+
+package dcp_test
 
 import (
 	"flag"
@@ -17,6 +19,41 @@ import (
 	"github.com/shearpin/shearpin/dcp"
 	"github.com/shearpin/shearpin/test/long"
 )
+
+// The exploration runs the machines of a replication through every order of events that two KV
+// engines, their sockets and the callers can cause, and reports each state that violates an
+// invariant. The machines have no goroutines, so builds for the race detector leave it out.
+//
+// It explores the production state machines, [dcp.RawConsumer] and [dcp.RawReplicator]; the
+// producer's connection makes no decisions. Around them is a model of everything else: two engines
+// that may do anything that real engines were seen to do, four queues of frames between them and
+// the relay, the two connection processes with their supervisor, and callers. A referee sees the
+// same frames, knows the rules, and says what the result must be.
+//
+// The search is breadth-first. States are identified by a fingerprint of everything that can
+// influence the future, so when the search ends, everything possible has been seen, and the trace
+// that leads to a violation is as short as possible. The search is bounded: a closed stream has at
+// most one end in transit, a STREAM_REQ gets a given number of rollbacks, each caller makes one
+// call at a time, and time passes in steps of half a deadline. Some searches also limit the number
+// of faults: refusing, ending a stream, staying silent, closing a socket. The number of calls is
+// never limited.
+//
+// Not explored: a connection that has used up its opaques, and more than 25 rollbacks of one add;
+// other tests cover both. Also not explored is the error that callers get after the
+// supervisor has given up: the replicator is dead then, and actors.Call answers them. Engines that
+// stop reading are handled by the relay.
+//
+// go test runs the small searches and some random walks, and checks that the most important
+// mistakes about stream ends are found (explore_misread_test.go). Flags run more:
+//
+//	go test ./dcp -run TestExploration -v -explore.config=two-faults
+//	go test ./dcp -run TestExploration -v -explore.config=large -timeout 0
+//	go test ./dcp -run TestRandomWalks -v -explore.walks=100000
+//
+// The searches visit from 160,000 to 3.7 million states, and take from seconds to a quarter of an
+// hour on two cores. All are exhaustive except "three", which stops at 25 events.
+
+var ask = flag.String("explore.ask", "", "ask for one promise only, by its sentence")
 
 var only = flag.String("explore.config", "small", "which explorations to run: small, large, or the names of some, separated by commas")
 
@@ -145,7 +182,7 @@ func TestExploration(t *testing.T) {
 	for i, n := range checks {
 		t.Logf("%-75s %10d checks", invariantNames[i], n)
 	}
-	if *only == "small" && thorough {
+	if *only == "small" && long.Enabled {
 		checkCoverage(t, cells)
 		for i, n := range checks {
 			assert.Positivef(t, n, "nothing has asked whether %s", invariantNames[i])
@@ -169,10 +206,6 @@ func exploreAll(t *testing.T, configs []config) []*search {
 	return searches
 }
 
-// thorough says whether all small explorations run. The race detector would make them ten times
-// slower, although a machine has no goroutines.
-const thorough = long.Enabled && !raceEnabled
-
 // quick are the explorations that run in any case.
 var quick = map[string]bool{"two-calls": true, "mail": true, "overtake": true, "pair-odd": true}
 
@@ -181,7 +214,7 @@ func chosen(t *testing.T) []config {
 	t.Helper()
 	var some []config
 	for _, cfg := range small {
-		if (*only == "small" && (thorough || quick[cfg.name])) || named(cfg.name) {
+		if (*only == "small" && (long.Enabled || quick[cfg.name])) || named(cfg.name) {
 			some = append(some, cfg)
 		}
 	}

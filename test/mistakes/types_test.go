@@ -1,4 +1,4 @@
-package explore
+package mistakes
 
 import (
 	"go/ast"
