@@ -93,7 +93,7 @@ func runIsolated() (err error) {
 var firstRelease = map[string]string{
 	"TestTheLastReleaseIsRestartedAndUpgraded":             releases.Last,
 	"TestTwoOperatorsReplaceAllMachinesAndKeepTheSettings": releases.Last,
-	"TestADowngradeThatCannotReadTheStore":                 "0.7",
+	"TestADowngradeThatSkipsAReleaseIsRefused":             "0.4",
 	"TestAClusterOfFormat1IsUpgradedAndReplaced":           "0.4",
 }
 

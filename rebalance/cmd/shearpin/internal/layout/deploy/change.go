@@ -68,8 +68,7 @@ func (pl Planner) ChangePlan() *Plan {
 	if pl.startsOver() {
 		p.Notes = append(p.Notes, "warning: the same command has already finished. This plan replaces the machines a second time.")
 	}
-	p.add("Let machines get permission to reboot again", onManager(
-		"! shearpin machines record-replacement --help 2>&1 | grep -q -e --finished || shearpin machines record-replacement --finished"))
+	p.add("Let machines get permission to reboot again", onManager("shearpin machines record-replacement --finished"))
 	pl.conclude(p, "echo", change.ID, ">", privatePath(pl.dir, layout.Finished)+";")
 	return p
 }
@@ -77,10 +76,8 @@ func (pl Planner) ChangePlan() *Plan {
 // recordReplacement adds a step that tells the managers that machines are being replaced. Until the
 // replacement ends, the managers deny any machine's request for permission to reboot.
 //
-// If the step fails, the plan only prints a warning, because failure is normal in two cases:
-//
-//   - The managers run a release before 1.2, which lacks this feature.
-//   - The managers can't write to their store until the machines have been replaced.
+// If the step fails, the plan only prints a warning, because the managers may be unable to write to
+// their store until the machines have been replaced.
 func (p *Plan) recordReplacement() {
 	p.add("Keep other machines from getting permission to reboot", onManager("shearpin machines record-replacement 2> /dev/null ||",
 		`echo "warning: the managers could not record the change. Patch no machine until it is finished." >&2`))
@@ -132,19 +129,13 @@ func (pl Planner) checks(p *Plan, arriving []layout.Host) {
 		p.check("Check the configuration of "+h.Name,
 			withInherited(h, strings.Join(check, " ")+`; [ -e cluster.yaml ] || check_manager "$files"`))
 	}
-	for _, h := range pl.ManagerHosts() {
-		p.check("Check the release on "+h.Name, on(h, `can_relist || fail "upgrade Shearpin first"`), isUp(h))
-	}
 	// Do a dry run of retiring the nodes, so that the plan fails early if the manager would refuse.
-	// Skip the dry run in two cases:
-	//
-	//   - This is not the first attempt at the change, so the retired nodes' names may already
-	//     belong to their replacements.
-	//   - The machine runs release 0.6, which has no --check flag.
+	// Only the first attempt at the change can do that, because later the retired nodes' names may
+	// already belong to their replacements.
 	if pl.IsUnfinished() && pl.Change.Recovery == nil && len(pl.Change.Leaving) > 0 && len(pl.StayingManagers()) > 0 {
 		old := leavingNames(pl.Change.Leaving)
 		p.check("Check that the cluster can take out "+old,
-			onManager("! shearpin nodes retire --help | grep -q -e --check || retire_nodes --check", old),
+			onManager("retire_nodes --check", old),
 			Condition{Command: locally("is_first_attempt")})
 	}
 	// A recovery requires that the lost machines stay down. [Planner.ForecastPlan] has checked

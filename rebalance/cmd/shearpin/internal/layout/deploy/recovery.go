@@ -34,9 +34,7 @@ func (pl Planner) ForecastPlan() *Plan {
 	for _, h := range pl.Survivors() {
 		p.check("Check the survivor "+h.Name, on(h, "require_node; check_password"))
 	}
-	p.check("Find out what is left", on(manager,
-		`shearpin store recover --help > /dev/null 2>&1 || fail "install the new package of Shearpin there first";`,
-		pl.recoverStore("--check "+etcdData)))
+	p.check("Find out what is left", on(manager, pl.recoverStore("--check "+etcdData)))
 	return p
 }
 

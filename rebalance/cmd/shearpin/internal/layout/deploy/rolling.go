@@ -193,6 +193,7 @@ func (pl Planner) RollingPlan(work Rolling) *Plan {
 		}
 	}
 	if r.Package != "" && !r.StoreTooNew {
+		r.checkNeighbours(pl.Hosts)
 		r.checkRelease(pl.Hosts[0])
 		mark := r.mark("store") // a later attempt would back up a store that the new release has changed
 		backup := r.shearpin("store backup " + privatePath(pl.dir, "store.\"$(date +%Y%m%d-%H%M%S)\".backup"))

@@ -6,6 +6,18 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/layout"
 )
 
+// checkNeighbours adds a step that stops the plan if the package's release is more than one apart
+// from the release on any machine. The two would run together during the upgrade, and only
+// neighbouring releases understand each other.
+func (r *roller) checkNeighbours(hosts []layout.Host) {
+	ask := on(hosts[0], "package_release").reading(locally("cat", shellPath(r.Package)))
+	checks := layout.Texts(hosts, func(h layout.Host) string {
+		return on(h, "require_neighbour").reading(locally(`echo "$release"`)).shell()
+	})
+	r.require("Check that the package skips no release", locally("release=$("+ask.shell()+");", strings.Join(checks, "; ")),
+		"This run has changed no machine.")
+}
+
 // checkRelease adds a step that stops the plan if the release that is about to be installed can't
 // read the cluster's store, as can happen in a downgrade. After such an installation, no manager
 // could become leader.

@@ -11,6 +11,30 @@ import (
 	"github.com/shearpin/shearpin/test/long"
 )
 
+func TestOnlyANeighbouringReleaseMayBeInstalled(t *testing.T) {
+	long.Only(t)
+	fakePrograms(t, map[string]string{
+		"shearpin": `echo "shearpin $OLD"`,
+		"packed":   `echo "shearpin $NEW, commit 0123456789ab of 2027-01-05"`,
+		"dpkg-deb": `case $1 in
+			--field) echo shearpin ;;
+			--extract) mkdir -p "$3/usr/bin"; cp "$(command -v packed)" "$3/usr/bin/shearpin"; esac`,
+	})
+	for releases, refused := range map[[2]string]bool{
+		{"1.3", "1.4"}: false, {"1.4", "1.3"}: false, {"1.4", "1.4"}: false, {"1.9", "1.10"}: false, {"0.9", "1.0"}: false,
+		{"1.2", "1.4"}: true, {"1.4", "1.2"}: true, {"0.9", "1.1"}: true, {"1.4", "2.4"}: true,
+		{"devel", "1.4"}: true, {"1.4", "devel"}: true,
+	} {
+		t.Chdir(t.TempDir())
+		t.Setenv("OLD", releases[0])
+		t.Setenv("NEW", releases[1])
+		output, err := runShell(t, "root", `eval "$(machine_functions)"; records=records
+			release=$(package_release < /dev/null); echo "$release" | require_neighbour`)
+		assert.Equal(t, refused, err != nil, "%s: %s", releases, output)
+		assert.Equal(t, refused, strings.Contains(output, "Install the releases in between"), "%s: %s", releases, output)
+	}
+}
+
 func TestAReleaseThatRefusesTheConfigurationIsNotInstalled(t *testing.T) {
 	long.Only(t)
 	fakePrograms(t, map[string]string{

@@ -1,5 +1,5 @@
 # These functions run as root on the cluster's machines, in /etc/shearpin. They are shell because a
-# machine may have an earlier release of Shearpin, or none.
+# machine may have the previous release of Shearpin, or none.
 set -e
 export SHEARPIN_WAIT_VERBOSE=true
 holder=/run/shearpin-machines.lock

@@ -1,7 +1,7 @@
 # The managers' lists of machines, their store, and etcd.
 
-# allowing FLAG COMMAND... passes on the operator's consent. A release that doesn't know the flag
-# doesn't ask for that consent.
+# allowing FLAG COMMAND... passes on the operator's consent. Release 1.3 doesn't know the flag,
+# and doesn't ask for that consent.
 allowing() {
   flag=$1
   shift
@@ -10,13 +10,7 @@ allowing() {
 
 retire_nodes() { allowing --allow-down nodes retire "$@"; }
 
-can_relist() { shearpin relist --help > /dev/null 2>&1; }
-
 list_nodes() {
-  if ! can_relist; then
-    echo "This machine has an earlier release: add $* to its cluster.yaml yourself." >&2
-    return
-  fi
   shearpin relist "$files/cluster.yaml" cluster.yaml "$@"
   if systemctl --quiet is-active shearpin; then systemctl reload shearpin; fi
 }
@@ -49,7 +43,6 @@ require_etcd() {
 }
 
 check_member() {
-  shearpin etcd --help > /dev/null 2>&1 || return 0
   as_service shearpin etcd join --check --config "$files/cluster.yaml"
 }
 

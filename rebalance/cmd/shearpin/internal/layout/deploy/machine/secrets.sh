@@ -1,7 +1,6 @@
 # Replacing certificates, CAs, the password and the tokens.
 
 require_node() {
-  shearpin engine --help | grep -q -e --wait || fail "upgrade Shearpin first"
   [ -e agent.yaml ] || fail "it has not been set up"
 }
 

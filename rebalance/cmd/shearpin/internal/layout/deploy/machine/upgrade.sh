@@ -10,6 +10,29 @@ receive_package() {
   fi
 }
 
+# release_of PROGRAM prints the program's release, such as 1.4, or nothing if it names none.
+release_of() { "$1" --version | sed -n 's/^shearpin \([0-9][0-9]*\.[0-9][0-9]*\).*/\1/p'; }
+
+package_release() {
+  receive_package
+  dpkg-deb --extract "$package" "$files/root"
+  release_of "$files/root/usr/bin/shearpin"
+}
+
+# may_follow A B succeeds if release B is A, or the next one. Only a table could say which minor
+# release was the last before a new major one, so X.0 may follow any of them.
+may_follow() {
+  case $2 in "$1" | "${1%.*}.$((${1#*.} + 1))" | "$((${1%.*} + 1)).0") ;; *) return 1; esac
+}
+
+# require_neighbour reads a release from standard input, and compares it with the installed one.
+require_neighbour() {
+  new=$(cat)
+  old=$(release_of shearpin)
+  if [ -n "$new" ] && [ -n "$old" ] && { may_follow "$old" "$new" || may_follow "$new" "$old"; }; then return; fi
+  fail "This machine has release ${old:-0.7 or older}, and the package has ${new:-0.7 or older}. Install the releases in between first, one at a time."
+}
+
 # check_release has the package's own program restore a copy of the store. That works with any
 # release, although no package says which formats it can read.
 check_release() {
