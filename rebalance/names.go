@@ -460,7 +460,8 @@ type PlannedMove = cluster.PlannedMove
 // PlannedNode describes a node as it was when the plan was made. See [cluster.PlannedNode].
 type PlannedNode = cluster.PlannedNode
 
-// ProblemKind says what sort of problem a [HealthProblem] is. See [cluster.ProblemKind].
+// ProblemKind says what sort of problem a [HealthProblem] or an [Unmet] is. See
+// [cluster.ProblemKind].
 type ProblemKind = cluster.ProblemKind
 
 // PromotionNotConfirmedError is returned for a [KeptPromotion] without Confirm. See
@@ -733,15 +734,37 @@ const (
 	PartlyCounted          = cluster.PartlyCounted
 	Paused                 = cluster.Paused
 	Persistent             = cluster.Persistent
+	ProblemAgent           = cluster.ProblemAgent
+	ProblemAwaitingDisk    = cluster.ProblemAwaitingDisk
+	ProblemBusy            = cluster.ProblemBusy
 	ProblemCertificate     = cluster.ProblemCertificate
 	ProblemCollections     = cluster.ProblemCollections
 	ProblemConnection      = cluster.ProblemConnection
+	ProblemContested       = cluster.ProblemContested
+	ProblemFailedOver      = cluster.ProblemFailedOver
+	ProblemFull            = cluster.ProblemFull
+	ProblemHeldVBuckets    = cluster.ProblemHeldVBuckets
 	ProblemHold            = cluster.ProblemHold
+	ProblemMaintenance     = cluster.ProblemMaintenance
 	ProblemManagement      = cluster.ProblemManagement
+	ProblemMoves           = cluster.ProblemMoves
+	ProblemNoActive        = cluster.ProblemNoActive
+	ProblemNode            = cluster.ProblemNode
+	ProblemNotDurable      = cluster.ProblemNotDurable
+	ProblemNotPersisting   = cluster.ProblemNotPersisting
+	ProblemOutOfSync       = cluster.ProblemOutOfSync
 	ProblemRepair          = cluster.ProblemRepair
+	ProblemRetry           = cluster.ProblemRetry
 	ProblemSettings        = cluster.ProblemSettings
+	ProblemStopping        = cluster.ProblemStopping
 	ProblemTombstones      = cluster.ProblemTombstones
+	ProblemTooFewReplicas  = cluster.ProblemTooFewReplicas
+	ProblemTooRecent       = cluster.ProblemTooRecent
 	ProblemTraffic         = cluster.ProblemTraffic
+	ProblemUnchecked       = cluster.ProblemUnchecked
+	ProblemUnknownBucket   = cluster.ProblemUnknownBucket
+	ProblemUnreadable      = cluster.ProblemUnreadable
+	ProblemUsers           = cluster.ProblemUsers
 	Rebalancing            = cluster.Rebalancing
 	RebuildType            = cluster.RebuildType
 	RefusedBusy            = cluster.RefusedBusy

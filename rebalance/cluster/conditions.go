@@ -25,13 +25,12 @@ type Unmet struct {
 	// Condition is the condition that doesn't hold. It may be Healthy or Balanced even if the
 	// caller asked about Settled, which includes both.
 	Condition Condition
-	// Node or Bucket is set if the reason concerns a single node or bucket.
+	// Node is set if the reason concerns a single node, and Bucket if it concerns a single bucket.
 	Node, Bucket string
 	// VBuckets is the number of affected vbuckets in the bucket; 0 if the reason is not about
 	// individual vbuckets.
 	VBuckets int
-	// Kind is the kind of the problem, if the reason is a [HealthProblem] from
-	// [Status].ClientProblems or [BucketStatus].ProblemDetails. Otherwise it is empty. Since 1.3.
+	// Kind says what sort of problem it is.
 	Kind ProblemKind
 	// Reason describes the problem in a sentence, whose wording may change.
 	Reason string

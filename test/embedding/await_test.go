@@ -20,7 +20,10 @@ func TestUnmetConditionsAreStructured(t *testing.T) {
 		unmet, err := c.Unmet(e.ctx, rebalance.Balanced, rebalance.Settled)
 		require.NoError(t, err)
 		assert.Equal(t, []rebalance.Unmet{
-			{Condition: rebalance.Balanced, Bucket: bucket, VBuckets: 4, Reason: "orders: 4 vbuckets have to move"},
+			{
+				Condition: rebalance.Balanced, Kind: rebalance.ProblemMoves, Bucket: bucket, VBuckets: 4,
+				Reason: "orders: 4 vbuckets have to move",
+			},
 		}, unmet)
 
 		_, err = c.Unmet(e.ctx)

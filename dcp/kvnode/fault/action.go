@@ -252,9 +252,17 @@ func (p Pause) handleSent(t *tap, f *Fault, of *observedFrame) error {
 // answer is replaced: the request has taken effect, but the node reports a failure.
 type Answer struct {
 	Status mcbp.Status
+	// Message is an optional explanation, which is sent as the answer's value.
+	Message string
 }
 
 func (a Answer) String() string { return fmt.Sprintf("answer %v", a.Status) }
+
+func (a Answer) to(f mcbp.Frame) mcbp.Frame {
+	answer := mcbp.Response(f, a.Status)
+	answer.Value = []byte(a.Message)
+	return answer.Frame()
+}
 
 func (a Answer) check(m Match) error {
 	if m.Direction == Sent && m.Frames == Requests {
@@ -277,12 +285,12 @@ func (a Answer) handleReceived(t *tap, f *Fault, of *observedFrame) error {
 	if of.frame.IsResponse() {
 		return a.handleSent(t, f, of)
 	}
-	t.s.Reply(mcbp.Response(of.frame, a.Status).Frame())
+	t.s.Reply(a.to(of.frame))
 	return nil
 }
 
 func (a Answer) handleSent(t *tap, _ *Fault, of *observedFrame) error {
-	return t.passAs(of, mcbp.Response(of.frame, a.Status).Frame())
+	return t.passAs(of, a.to(of.frame))
 }
 
 // NoAnswer lets the node handle a request and suppresses the answer.

@@ -194,7 +194,8 @@ func rollingPlan(cluster *layout.Cluster, dir string, work deploy.Rolling, statu
 		return nil, fmt.Errorf("the folder has the machines %q, but the cluster has the nodes %q: "+
 			"finish adding or retiring machines first", hosts, members)
 	}
-	if stalled := notPersisting(status); len(stalled) > 0 && work.InPlace {
+	stalled := notPersisting(status)
+	if len(stalled) > 0 && work.InPlace {
 		return nil, fmt.Errorf("a restart in place would lose the changes that %s only has in memory: "+
 			"the status says how to save them", advice.And(stalled))
 	}
@@ -243,17 +244,17 @@ func rollingPlan(cluster *layout.Cluster, dir string, work deploy.Rolling, statu
 	if work.Leader == "" {
 		note("The leader's machine is unknown, so it may not come last.")
 	}
-	if work.Package != "" {
-		status = ignoringFullCaches(status)
-	}
 	if len(work.Ailing) > 0 {
 		note("The status shows problems on %s. Such machines come first.", advice.And(work.Ailing))
 	}
-	status.ClientProblems = nil
-	for _, node := range work.Ailing {
-		status = ignoringStalledDisk(status, node)
+	first := conditions.Stop{Sort: conditions.Restart, IgnoresClients: true}
+	if work.Package != "" {
+		first.Sort = conditions.Upgrade
 	}
-	if missing := whyUnsettled(status); len(missing) > 0 {
+	if len(stalled) > 0 {
+		first.Node = stalled[0]
+	}
+	if missing := whyUnsettled(status, first); len(missing) > 0 {
 		note("The cluster has not settled yet: %s.", strings.Join(missing, "; "))
 	}
 	return plan, nil
@@ -299,7 +300,7 @@ func (c *handOverCommand) run(s streams) int {
 	if _, exit := wait.await(s); exit != exitComplete || out {
 		return exit
 	}
-	c.Reason = cmp.Or(c.Reason, trouble.RestartReason)
+	c.Reason = cmp.Or(c.Reason, "rolling restart")
 	return (&failoverCommand{managerFlags: c.managerFlags, Nodes: []string{c.Node}, Graceful: true}).run(s)
 }
 
@@ -312,13 +313,8 @@ func handedOver(status client.Status, node string) (out bool, missing []string) 
 			return b.Map.Lost > 0 || b.Map.Nodes[node] != rebalance.CopyCount{}
 		})
 	if !out {
-		// Don't wait for the cluster to be balanced. An interrupted graceful failover leaves it
-		// unbalanced, and the rebalance that fixes this only runs after the machine's restart.
-		status.Buckets = slices.Clone(status.Buckets)
-		for i := range status.Buckets {
-			status.Buckets[i].Map.Moving = 0
-		}
-		return false, whyUnsettled(ignoringStalledDisk(forTurn(status, node), node))
+		// An interrupted graceful failover may have moved some of the node's actives away.
+		return false, whyUnsettled(status, conditions.Stop{Sort: conditions.Restart, Node: node, IsOut: true})
 	}
 	return true, slices.Concat(busy(status.Status), notUp(status.Status), trouble.Texts(trouble.ManagerFailures(status.Managers)))
 }

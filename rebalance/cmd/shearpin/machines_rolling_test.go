@@ -101,17 +101,10 @@ func TestRollingPlanDescribesClientImpact(t *testing.T) {
 }
 
 func TestAFullCacheDoesNotBlockAnUpgrade(t *testing.T) {
-	const full = `bucket "orders" has used up its memory; bucket "orders" refuses all writes for lack of memory` // as 0.7 says it
 	cluster, status := settledCluster()
-	status.Nodes[0].Problem = rebalance.NodeFull
-	status.Nodes[0].Reason = full
-	status.Buckets[0].Map.OutOfSync = 3
-	status.Buckets[0].Problems = []string{"tombstones fill its memory on n0, where they last 72h0m0s"}
-	assert.Len(t, whyUnsettled(ignoringFullCaches(status)), 3, "it is no cache")
-
-	status.Buckets[0].Eviction = rebalance.AutoDelete
-	assert.Empty(t, whyUnsettled(ignoringFullCaches(status)))
-	assert.Len(t, whyUnsettled(status), 3, "a restart still waits")
+	status.Nodes[0].Problem, status.Nodes[0].Reason = rebalance.NodeFull, "no memory"
+	cache := &status.Buckets[0]
+	cache.Eviction, cache.OutOfMemory, cache.Map.OutOfSync = rebalance.AutoDelete, []string{"n0"}, 3
 	plan, err := rollingPlan(cluster, "cluster", deploy.Rolling{Package: "new.deb"}, status)
 	require.NoError(t, err)
 	assert.NotContains(t, plan.String(), "has not settled")
@@ -119,27 +112,6 @@ func TestAFullCacheDoesNotBlockAnUpgrade(t *testing.T) {
 	dir := folderFor(t, func(w http.ResponseWriter, _ *http.Request) { web.Answer(w, http.StatusOK, status) })
 	wait := start("", "wait", "--healthy", "--ignore-full-caches", "--timeout", "30s", "--config", dir)
 	require.Equal(t, exitComplete, wait.wait(t), wait.err.String())
-
-	_, worse := settledCluster()
-	worse.Buckets = status.Buckets
-	worse.Nodes[0].Problem = rebalance.NodeFull
-	worse.Nodes[0].Reason = full + "; writes to its disk fail"
-	assert.Contains(t, whyUnsettled(ignoringFullCaches(worse)), "n0: "+worse.Nodes[0].Reason)
-}
-
-func TestAFullCacheIsRecognisedByItsFields(t *testing.T) {
-	_, status := settledCluster()
-	status.Nodes[0].Problem, status.Nodes[0].Reason = rebalance.NodeFull, "in other words"
-	other := status.Buckets[0]
-	cache := &status.Buckets[0]
-	cache.Eviction, cache.OutOfMemory, cache.Map.OutOfSync = rebalance.AutoDelete, []string{"n0"}, 3
-	cache.Problems = []string{"no room"}
-	cache.ProblemDetails = []rebalance.HealthProblem{{Kind: rebalance.ProblemTombstones, Text: "no room"}}
-	assert.Empty(t, whyUnsettled(ignoringFullCaches(status)))
-
-	other.Name, other.OutOfMemory = "carts", []string{"n0"}
-	status.Buckets = append(status.Buckets, other)
-	assert.Contains(t, whyUnsettled(ignoringFullCaches(status)), "n0: in other words", "a bucket that is no cache is full too")
 }
 
 func TestARestartIsRecordedWithoutItsNodeIfTheManagerIsTooOldForThat(t *testing.T) {

@@ -141,17 +141,8 @@ func (c *waitCommand) poll(
 	if status, err = api.Status(ctx); err != nil {
 		return status, nil, err
 	}
-	if c.IgnoreFullCaches {
-		status = ignoringFullCaches(status)
-	}
-	if c.IgnoreClients {
-		status.ClientProblems = nil
-	}
-	if c.Turn != "" {
-		status = forTurn(status, c.Turn)
-	}
 	if c.Healthy {
-		missing = append(missing, unhealthy(status.Status)...)
+		missing = append(missing, conditions.Reasons(c.stop(conditions.RestartInPlace).Obstacles(status.Status, rebalance.Healthy))...)
 		for _, f := range trouble.Managers(status.Managers) {
 			// Ignore warnings, such as one manager being down. But if Etcd is empty, the leader
 			// hasn't run its checks yet, and the warning that says so must keep us waiting.
@@ -179,10 +170,7 @@ func (c *waitCommand) poll(
 		}
 	}
 	if c.Settled {
-		// Ignore a stalled disk on the node that restarts next, because moving its vbuckets away
-		// will save its unpersisted changes. A restart in place moves nothing, so it also passes
-		// --healthy to this command, which does wait for the disk.
-		missing = append(missing, whyUnsettled(ignoringStalledDisk(status, c.Turn))...)
+		missing = append(missing, whyUnsettled(status, c.stop(conditions.Restart))...)
 	}
 	if c.also != nil {
 		missing = append(missing, c.also(status)...)
@@ -190,13 +178,27 @@ func (c *waitCommand) poll(
 	return status, append(missing, unservedBuckets(status, c.Buckets)...), nil
 }
 
+// stop returns the stop that the hidden flags describe. A rolling restart waits with --settled
+// before a handover, and with --healthy before a restart in place, so the caller names the sort of
+// restart.
+func (c *waitCommand) stop(restart conditions.Sort) conditions.Stop {
+	stop := conditions.Stop{Node: c.Turn, IgnoresClients: c.IgnoreClients}
+	switch {
+	case c.IgnoreFullCaches:
+		stop.Sort = conditions.Upgrade
+	case c.Turn != "":
+		stop.Sort = restart
+	}
+	return stop
+}
+
 // The functions below build on the conditions of package rebalance, such as [rebalance.Healthy].
 // They add two checks that the library can't make: whether the other managers are working, and
 // whether the configured buckets exist.
 
 // whyUnsettled returns the reasons why it is not yet safe to take a machine out of service.
-func whyUnsettled(status client.Status) []string {
-	return slices.Concat(reasons(status.Status, rebalance.Settled),
+func whyUnsettled(status client.Status, stop conditions.Stop) []string {
+	return slices.Concat(conditions.Reasons(stop.Obstacles(status.Status, rebalance.Settled)),
 		missingBuckets(status), trouble.Texts(trouble.ManagerFailures(status.Managers)))
 }
 
@@ -204,8 +206,7 @@ func unbalanced(status client.Status) []string {
 	return append(reasons(status.Status, rebalance.Balanced), missingBuckets(status)...)
 }
 
-func unhealthy(status rebalance.Status) []string { return reasons(status, rebalance.Healthy) }
-func busy(status rebalance.Status) []string      { return conditions.Reasons(conditions.Busy(status)) }
+func busy(status rebalance.Status) []string { return conditions.Reasons(conditions.Busy(status)) }
 
 func notUp(status rebalance.Status) []string { return conditions.Reasons(conditions.NotUp(status)) }
 

@@ -81,7 +81,12 @@ func TestWaitNamesEachUnmetCondition(t *testing.T) {
 			map[string][]string{healthy: {"orders: 8 vbuckets have too few replicas: 2 replicas need 3 active nodes, and there are 2"}},
 		},
 		"a bucket that is held": {
-			func(s *rebalance.Status) { s.Buckets[0].Hold, s.Buckets[0].Problems = "old", []string{"old", "disk"} },
+			func(s *rebalance.Status) {
+				s.Buckets[0].Hold = "old"
+				s.Buckets[0].ProblemDetails = []rebalance.HealthProblem{
+					{Kind: rebalance.ProblemHold, Text: "old"}, {Kind: rebalance.ProblemRepair, Text: "disk"},
+				}
+			},
 			map[string][]string{healthy: {"orders is held: old", "orders: disk"}, serving: {"orders is held: old"}},
 		},
 		"actives": {
@@ -111,7 +116,7 @@ func TestWaitNamesEachUnmetCondition(t *testing.T) {
 		}
 		c.change(&status)
 		whole := client.Status{Status: status}
-		assert.Equal(t, c.want[healthy], unhealthy(status), name)
+		assert.Equal(t, c.want[healthy], reasons(status, rebalance.Healthy), name)
 		assert.Equal(t, c.want[balanced], unbalanced(whole), name)
 		assert.Equal(t, c.want[serving], unservedBuckets(whole, []string{"orders"}), name)
 	}

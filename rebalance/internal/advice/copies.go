@@ -81,3 +81,9 @@ func CompactionFails(bucket, node string, vbuckets []string) Advice {
 	}
 	return Advice{cause + "To rebuild them from " + node, KeepCopy(bucket, node, vbuckets).Command}
 }
+
+// FixEngineFirst comes before the advice to rebalance if the last rebalance failed because an
+// engine refused to load a bucket. For example, engine 7.6 refuses files that 8.0 has written.
+func FixEngineFirst(why string) Advice {
+	return Advice{Text: "First fix why an engine refused to load a bucket, or the rebalance will fail again: " + why}
+}

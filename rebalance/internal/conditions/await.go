@@ -24,7 +24,7 @@ const (
 func Await(ctx context.Context, settled bool, check func(context.Context) ([]cluster.Unmet, error)) error {
 	ticker := time.NewTicker(Interval)
 	defer ticker.Stop()
-	last := []cluster.Unmet{{Reason: "the manager has not answered"}}
+	last := []cluster.Unmet{{Kind: cluster.ProblemUnchecked, Reason: "the manager has not answered"}}
 	for troubled := time.Now(); ; {
 		switch unmet, err := check(ctx); {
 		case ctx.Err() != nil: // ignore this check: the previous one's reasons say more than a timeout
@@ -33,9 +33,8 @@ func Await(ctx context.Context, settled bool, check func(context.Context) ([]clu
 		case len(unmet) > 0:
 			last, troubled = unmet, time.Now()
 		case settled && time.Since(troubled) < settledFor:
-			last = []cluster.Unmet{
-				{Condition: cluster.Settled, Reason: fmt.Sprintf("the cluster has been stable for less than %v", settledFor)},
-			}
+			reason := fmt.Sprintf("the cluster has been stable for less than %v", settledFor)
+			last = []cluster.Unmet{{Condition: cluster.Settled, Kind: cluster.ProblemTooRecent, Reason: reason}}
 		default:
 			return nil
 		}

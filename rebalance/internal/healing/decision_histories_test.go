@@ -104,7 +104,9 @@ var troubles = []trouble{
 		f.Buckets = append(f.Buckets, store.BucketDoc{Name: "carts", Map: vbmap.Map{{"a"}, {"b"}, {"c"}}})
 	}},
 	{name: "an imbalance", isShared: true, isImbalance: true, survey: func(s *survey, _ string) { s.Status.Buckets[0].Map.Moving = 1 }},
-	{name: "a new bucket problem", isShared: true, survey: func(s *survey, _ string) { s.Status.Buckets[0].Problems = []string{"new"} }},
+	{name: "a new bucket problem", isShared: true, survey: func(s *survey, _ string) {
+		s.Status.Buckets[0].ProblemDetails = []cluster.HealthProblem{{Kind: "new"}}
+	}},
 }
 
 // fault is a trouble that has begun.

@@ -256,17 +256,17 @@ func (f *facts) surveyed(n node, progress *stopProgress) error {
 			return errors.New(m.Reason)
 		}
 	}
-	caller := conditions.Caller{
-		Node: n.Name, HasBegun: progress.phase.hasBegun(),
+	stop := conditions.Stop{
+		Sort: conditions.Permission, Node: n.Name, HasBegun: progress.phase.hasBegun(),
 		IsOut: slices.Contains(f.FailedOver, n.Name) || f.Expects(n.Name) || slices.Contains(f.FailbackNodes(), n.Name),
 	}
-	unmet := conditions.Obstacles(f.Survey.Status, caller)
+	unmet := stop.Obstacles(f.Survey.Status, cluster.Settled)
 	hasSurvey := !f.Survey.At.IsZero()
 	if !hasSurvey || len(unmet) == 0 {
 		return nil
 	}
 	first := unmet[0]
-	needsRebalance := first.Condition == cluster.Balanced && first.VBuckets > 0
+	needsRebalance := first.Kind == cluster.ProblemMoves && first.VBuckets > 0
 	if needsRebalance {
 		return withWayOut(errors.New(first.Reason), rebalanceFirst)
 	}

@@ -205,6 +205,7 @@ func (in *Inspector) ReadStatus(ctx context.Context, withForecast bool) (cluster
 		status.Buckets = append(status.Buckets, bucket)
 	}
 	status.Advice = append(in.adviceForRoom(status), status.Advice...)
+	status.Advice = allowForUnfinishedWork(status)
 	return status, nil
 }
 

@@ -67,7 +67,7 @@ func (c *Console) Removed(nodes []string, buckets []rebalance.BucketStatus) {
 func (c *Console) Down(s rebalance.Status) {
 	outages := trouble.Outage(s)
 	c.findings(outages)
-	for _, remedy := range trouble.Advice(s) {
+	for _, remedy := range s.Advice {
 		c.Step(remedyText(remedy))
 	}
 	for _, outage := range outages {

@@ -10,8 +10,6 @@ import (
 
 	"github.com/stretchr/testify/assert"
 
-	"github.com/shearpin/shearpin/dcp/kv"
-	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/rebalance/client"
 	"github.com/shearpin/shearpin/rebalance/cluster"
@@ -92,18 +90,6 @@ func TestStatusGivesAdviceForDownNodes(t *testing.T) {
 	New(&out, false).Down(s)
 	assert.Equal(t, "With n1, n3 and n4 down, clients cannot use 48 vbuckets, and rebalances fail.\n"+
 		"Start n1\nMake replicas active:  shearpin failover n3\n", out.String())
-}
-
-func TestRebalanceAdviceExplainsWhyEngineRefusedBucket(t *testing.T) {
-	refused := &kv.StatusError{Op: mcbp.OpCreateBucket, Status: mcbp.StatusNotStored, Message: "the files are too new"}
-	var out strings.Builder
-	New(&out, false).Down(rebalance.Status{
-		LastReport: &rebalance.Report{Outcome: rebalance.Failed, Cause: cluster.Causes(fmt.Errorf("node n1: %w", refused))},
-		Advice:     []rebalance.Remedy{{Text: "Rebuild the replicas", Command: "shearpin rebalance"}},
-	})
-	assert.Regexp(t,
-		`\AFirst fix why an engine refused to load a bucket, or the rebalance will fail again: the files are too new\nRebuild .* shearpin rebalance\n\z`,
-		out.String())
 }
 
 // A rebalance of some buckets does not empty a node. An operator who believes that it did may

@@ -13,12 +13,6 @@ import (
 // that [Warnings] already mentions for a node is left out.
 func certificates(s client.Status, now time.Time) (found []Finding) {
 	config := s.Configuration
-	if len(config.Certificates) == 0 { // a manager before 1.3 only reports texts
-		for _, warning := range config.Expiring {
-			found = append(found, findingf(Warning, "%s: %s", config.File, warning))
-		}
-		return found
-	}
 	// Mention each certificate only once. firstKey maps a certificate's fingerprint to the first
 	// configuration key that uses it. A certificate that a node's warning already mentions maps to
 	// "", so that it is skipped below.

@@ -98,7 +98,7 @@ func Bucket(b cluster.BucketStatus) (found []Finding) {
 	if b.Hold != "" {
 		found = append(found, findingf(Critical, "%s is held: %s", b.Name, b.Hold))
 	}
-	for _, problem := range conditions.ProblemsOf(b) {
+	for _, problem := range b.ProblemDetails {
 		if problem.Kind != cluster.ProblemHold || b.Hold == "" { // otherwise the hold is already listed
 			found = append(found, findingf(Warning, "%s: %s", b.Name, problem.Text))
 		}

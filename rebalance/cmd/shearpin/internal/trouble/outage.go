@@ -3,7 +3,6 @@ package trouble
 import (
 	"fmt"
 	"slices"
-	"strings"
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/advice"
@@ -47,23 +46,15 @@ func split(b cluster.BucketStatus, down []string) (explained, rest cluster.Bucke
 	}
 	isDown := func(node string) bool { return slices.Contains(down, node) }
 	rest.Problems, rest.ProblemDetails, rest.Held = nil, nil, nil
-	for _, problem := range conditions.ProblemsOf(b) {
-		nodes := problem.Nodes
-		if problem.Kind == "" {
-			nodes = wordsOf(problem.Text)
-		}
-		if problem.Kind != cluster.ProblemHold && slices.ContainsFunc(nodes, isDown) {
+	for _, problem := range b.ProblemDetails {
+		if problem.Kind != cluster.ProblemHold && slices.ContainsFunc(problem.Nodes, isDown) {
 			explained.ProblemDetails = append(explained.ProblemDetails, problem)
 		} else {
 			rest.ProblemDetails = append(rest.ProblemDetails, problem)
 		}
 	}
 	for _, held := range b.Held {
-		nodes := []string{held.Node}
-		if held.Node == "" {
-			nodes = wordsOf(held.Reason)
-		}
-		if IsTemporary(held.Kind) && slices.ContainsFunc(nodes, isDown) {
+		if IsTemporary(held.Kind) && isDown(held.Node) {
 			explained.Held = append(explained.Held, held)
 		} else {
 			rest.Held = append(rest.Held, held)
@@ -73,12 +64,6 @@ func split(b cluster.BucketStatus, down []string) (explained, rest cluster.Bucke
 		explained.Map.NotDurable, rest.Map.NotDurable = b.Map.NotDurable, 0
 	}
 	return explained, rest
-}
-
-// wordsOf splits a problem's text into words, so that node names can be found in it. Managers
-// before 1.3 only name the affected nodes in that text.
-func wordsOf(text string) []string {
-	return strings.FieldsFunc(text, func(r rune) bool { return strings.ContainsRune(" ,:;()", r) })
 }
 
 // namedBuckets is how many buckets with the same problem are reported by name. If more buckets have

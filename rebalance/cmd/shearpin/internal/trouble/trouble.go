@@ -3,10 +3,8 @@
 package trouble
 
 import (
-	"cmp"
 	"fmt"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/shearpin/shearpin/rebalance/client"
@@ -125,7 +123,7 @@ type Report struct {
 // The report is self-contained: it includes even those problems that "shearpin status" shows in its
 // tables.
 func Of(s client.Status, broken []cluster.ReplicationRecord) Report {
-	r := Report{Findings: []Finding{}, Advice: append([]cluster.Remedy{}, Advice(s.Status)...)}
+	r := Report{Findings: []Finding{}, Advice: append([]cluster.Remedy{}, s.Advice...)}
 	down, others := goneWithCopies(s.Status), s.Status
 	others.Nodes = slices.DeleteFunc(slices.Clone(s.Nodes), func(n cluster.NodeStatus) bool { return slices.Contains(down, n.Node) })
 	for _, outage := range Outage(s.Status) {
@@ -167,63 +165,6 @@ func Of(s client.Status, broken []cluster.ReplicationRecord) Report {
 		return slices.Index(mostUrgentFirst, a.Level) - slices.Index(mostUrgentFirst, b.Level)
 	})
 	return r
-}
-
-// Advice returns the manager's advice from the status, with two adjustments:
-//   - It takes account of an unfinished rolling restart or replacement of machines.
-//   - If a rebalance is recommended, but diverged copies or an engine that refuses to load a bucket
-//     would make it fail, the advice about those comes first.
-func Advice(s cluster.Status) []cluster.Remedy {
-	s.Advice = allowForRestart(s)
-	if s.Replacement.Unfinished {
-		s.Advice = append(slices.Clip(s.Advice), cluster.Remedy(advice.UnfinishedReplacement()))
-	}
-	if slices.ContainsFunc(s.Advice, func(r cluster.Remedy) bool { return strings.HasPrefix(r.Command, advice.Unfinished().Command) }) {
-		return slices.Concat(fixEngineFirst(s.LastReport), chooseCopyFirst(s), s.Advice)
-	}
-	return s.Advice
-}
-
-// chooseCopyFirst returns advice for a node that has diverged copies, which are copies with changes
-// that their actives lack. A rebalance refuses to overwrite them, so the operator must first decide
-// whether to keep them. It returns nil if no such decision is pending.
-func chooseCopyFirst(s cluster.Status) []cluster.Remedy {
-	for _, b := range s.Buckets {
-		for _, c := range b.KeptChanges {
-			isUndecided := func(m cluster.Member) bool {
-				return m.Name == c.Node && m.Membership == cluster.Active && !m.DiscardDiverged
-			}
-			if slices.ContainsFunc(s.Members, isUndecided) {
-				return []cluster.Remedy{{Text: fmt.Sprintf("First choose whether to keep the diverged copies on %s, because a rebalance "+
-					"that would overwrite them is refused; explain shows the choices for vb %d of %q", c.Node, c.VB, b.Name)}}
-			}
-		}
-	}
-	return nil
-}
-
-// fixEngineFirst returns advice to fix an engine if the last rebalance failed because that engine
-// refused to load a bucket. For example, engine 7.6 refuses files that 8.0 has written.
-func fixEngineFirst(last *cluster.Report) []cluster.Remedy {
-	if last == nil {
-		return nil
-	}
-	why := cmp.Or(last.LoadError, olderLoadError(last.Cause))
-	if why == "" {
-		return nil
-	}
-	return []cluster.Remedy{{Text: "First fix why an engine refused to load a bucket, or the rebalance will fail again: " + why}}
-}
-
-// olderLoadError returns why an engine refused to load a bucket, or "". It searches the error texts
-// of a report, because managers before 1.3 don't set [cluster.Report].LoadError.
-func olderLoadError(causes []string) string {
-	for _, cause := range causes {
-		if _, why, found := strings.Cut(cause, "CREATE_BUCKET vb 0: not stored (0x05): "); found {
-			return why
-		}
-	}
-	return ""
 }
 
 func (r *Report) add(found ...Finding) { r.Findings = append(r.Findings, found...) }
@@ -334,8 +275,8 @@ func (r *Report) rebalance(s cluster.Status) {
 			Level: level, Cause: last.Cause, Text: fmt.Sprintf("the last rebalance did not finish: %s at %s, after %d of %d moves",
 				last.Outcome, Stamp(last.Ended), last.Moves, last.MovesPlanned),
 		})
-		if mayAdvise {
-			r.Advice = fixEngineFirst(last)
+		if mayAdvise && last.LoadError != "" {
+			r.advise(advice.FixEngineFirst(last.LoadError))
 		}
 		if mayAdvise && leaving != nil {
 			r.advise(advice.Advice{Text: "To empty " + advice.And(leaving) + ", enter the same command again"})

@@ -1,15 +1,12 @@
-package main
+package conditions
 
 import (
-	"strings"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/assert"
 
-	"github.com/shearpin/shearpin/rebalance/client"
 	"github.com/shearpin/shearpin/rebalance/cluster"
-	"github.com/shearpin/shearpin/rebalance/internal/conditions"
 )
 
 func TestEverythingBlocksAStopUnlessItIsExcused(t *testing.T) {
@@ -34,11 +31,13 @@ func TestEverythingBlocksAStopUnlessItIsExcused(t *testing.T) {
 		return func(s *status, _ *bucket) { s.Nodes[node].Agent = &cluster.NodeAgent{State: cluster.AgentConnecting} }
 	}
 	warn := func(node string, kind, subkind cluster.WarningKind) change {
-		return func(s *status, _ *bucket) { s.Warnings = []cluster.NodeWarning{{Node: node, Kind: kind, Subkind: subkind}} }
+		return func(s *status, _ *bucket) {
+			s.Warnings = []cluster.NodeWarning{{Node: node, Kind: kind, Subkind: subkind}}
+		}
 	}
 	problem := func(kind cluster.ProblemKind, nodes ...string) change {
 		return func(_ *status, b *bucket) { // the text must not matter
-			b.Problems, b.ProblemDetails = []string{"on n1"}, []cluster.HealthProblem{{Kind: kind, Nodes: nodes, Text: "on n1"}}
+			b.ProblemDetails = []cluster.HealthProblem{{Kind: kind, Nodes: nodes, Text: "on n1"}}
 		}
 	}
 	lockOut := func(kind cluster.ProblemKind, nodes ...string) change {
@@ -107,16 +106,17 @@ func TestEverythingBlocksAStopUnlessItIsExcused(t *testing.T) {
 		"no route to n0":  {warn("n0", cluster.WarningUnchecked, ""), "--- -- - -"},
 		"a slow disk":     {warn("n0", cluster.WarningUnpersisted, ""), "--- -- - -"},
 
-		"a new problem":          {problem("new"), "xxx xx x x"},
-		"a problem of n10":       {problem("new", "n10"), "xxx xx x x"},
-		"a shared problem":       {problem("new", "n1", "n10"), "xxx xx x x"},
-		"a problem of its copy":  {problem("new", "n1"), "--- xx x x"},
-		"a bucket of tombstones": {problem(cluster.ProblemTombstones), "xxx xx x x"},
-		"a cache of tombstones":  {all(cache, problem(cluster.ProblemTombstones)), "xxx xx x -"},
-		"a full bucket":          {outOfMemory, "xxx xx x x"},
-		"a full cache":           {all(cache, outOfMemory), "xxx xx x -"},
-		"a cache on a full disk": {all(cache, ails(n0, cluster.NodeFull)), "xxx xx x x"},
-		"a lagging cache":        {all(cache, lag), "xx- xx x x"},
+		"a new problem":           {problem("new"), "xxx xx x x"},
+		"a problem of n10":        {problem("new", "n10"), "xxx xx x x"},
+		"a shared problem":        {problem("new", "n1", "n10"), "xxx xx x x"},
+		"a problem of its copy":   {problem("new", "n1"), "--- xx x x"},
+		"a bucket of tombstones":  {problem(cluster.ProblemTombstones), "xxx xx x x"},
+		"a cache of tombstones":   {all(cache, problem(cluster.ProblemTombstones)), "xxx xx x -"},
+		"a full bucket":           {outOfMemory, "xxx xx x x"},
+		"a full cache":            {all(cache, outOfMemory), "xxx xx x -"},
+		"a cache on a full disk":  {all(cache, ails(n0, cluster.NodeFull)), "xxx xx x x"},
+		"a full cache and bucket": {all(outOfMemory, func(s *status, b *bucket) { s.Buckets, b.Name = []bucket{*b}, "carts" }, cache), "xxx xx x x"},
+		"a lagging cache":         {all(cache, lag), "xx- xx x x"},
 
 		"clients can't use n0":       {lockOut(connection, "n0"), "xxx xx x x"},
 		"clients can't use it":       {lockOut(connection, "n1"), "--- -- - -"},
@@ -126,10 +126,10 @@ func TestEverythingBlocksAStopUnlessItIsExcused(t *testing.T) {
 		"the management port":        {management(cluster.ProblemManagement), "xxx -- - -"},
 		"its own management port":    {management(certificate, "n1"), "--- -- - -"},
 		"n0's certificate":           {lockOut(certificate, "n0"), "xxx xx x x"},
-		"its own certificate":        {lockOut(certificate, "n1"), "--- -- - -"},
-		"all certificates":           {lockOut(certificate, "n0", "n1", "n10"), "--- xx x x"},
-		"the others' certificates":   {all(lockOut(certificate, "n0", "n10"), failedOver(n1)), "--- xx x x"},
-		"n0's and its manager's":     {all(lockOut(certificate, "n0"), management(certificate, "n1")), "--- xx x x"},
+		"its own certificate":        {lockOut(certificate, "n1"), "xxx -- - -"},
+		"all certificates":           {lockOut(certificate, "n0", "n1", "n10"), "xxx xx x x"},
+		"the others' certificates":   {all(lockOut(certificate, "n0", "n10"), failedOver(n1)), "xxx xx x x"},
+		"n0's and its manager's":     {all(lockOut(certificate, "n0"), management(certificate, "n1")), "xxx xx x x"},
 
 		"an unreadable copy":   {unreadable("n0"), "xxx xx x x"},
 		"its own damaged file": {unreadable("n1"), "--- xx x x"},
@@ -153,20 +153,23 @@ func TestEverythingBlocksAStopUnlessItIsExcused(t *testing.T) {
 			s.Nodes = append(s.Nodes, cluster.NodeStatus{Node: node, State: cluster.NodeUp})
 		}
 		test.change(&s, &b)
-		s.Buckets = []bucket{b}
-		marks := map[bool]string{true: "x", false: "-"}
-		var got strings.Builder
-		for _, c := range []conditions.Caller{{Node: "n1"}, {Node: "n1", IsOut: true}, {Node: "n1", HasBegun: true}} {
-			got.WriteString(marks[len(conditions.Obstacles(s, c)) > 0])
+		s.Buckets = append(s.Buckets, b)
+		mark := func(stop Stop, wanted cluster.Condition) string {
+			stop.Node = "n1"
+			if len(stop.Obstacles(s, wanted)) > 0 {
+				return "x"
+			}
+			return "-"
 		}
-		turn := forTurn(client.Status{Status: s}, "n1")
-		got.WriteString(" " + marks[len(whyUnsettled(ignoringStalledDisk(turn, "n1"))) > 0])
-		resumed := turn
-		resumed.Buckets = []bucket{b}
-		resumed.Buckets[0].Map.Moving = 0
-		got.WriteString(marks[len(whyUnsettled(ignoringStalledDisk(resumed, "n1"))) > 0])
-		got.WriteString(" " + marks[len(unhealthy(turn.Status)) > 0])
-		got.WriteString(" " + marks[len(whyUnsettled(ignoringStalledDisk(ignoringFullCaches(turn), "n1"))) > 0])
-		assert.Equal(t, test.want, got.String(), name)
+		const settled = cluster.Settled
+		got := mark(Stop{Sort: Permission}, settled) + mark(Stop{Sort: Permission, IsOut: true}, settled) +
+			mark(Stop{Sort: Permission, HasBegun: true}, settled) +
+			" " + mark(Stop{Sort: Restart}, settled) + mark(Stop{Sort: Restart, IsOut: true}, settled) +
+			" " + mark(Stop{Sort: RestartInPlace}, cluster.Healthy) +
+			" " + mark(Stop{Sort: Upgrade}, settled)
+		assert.Equal(t, test.want, got, name)
+		for _, u := range Unmet(s, settled) {
+			assert.NotEmpty(t, u.Kind, "%s: %s", name, u.Reason)
+		}
 	}
 }
