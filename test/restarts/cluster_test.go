@@ -161,3 +161,10 @@ func (c *cluster) requireHealthy() {
 	require.Zero(c.t, status.Map.Short+status.Map.OutOfSync+status.Map.NotDurable, "%+v", status.Map)
 	c.write("probe", 1)
 }
+
+func (c *cluster) requireEqualCopies() {
+	c.t.Helper()
+	report, err := c.manager.VerifyReplicas(c.t.Context(), "b", rebalance.VerifyRequest{Documents: true})
+	require.NoError(c.t, err)
+	require.Empty(c.t, report.Differences)
+}

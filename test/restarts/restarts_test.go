@@ -55,6 +55,22 @@ func (c *cluster) crashBehind() string {
 	return active
 }
 
+// stopWithOutdatedFiles stops the active, and gives it files from before five durable writes. It
+// returns the node's name.
+func (c *cluster) stopWithOutdatedFiles() string {
+	active := c.chain().Active()
+	c.write("old", 20)
+	c.stop(active)
+	older := c.copyFiles(active)
+	c.start(active)
+	c.settle()
+	c.write("new", 5)
+	c.settle()
+	c.stop(active)
+	c.dirs[active] = older
+	return active
+}
+
 func (c *cluster) requireSaved(node string, changes int) {
 	c.t.Helper()
 	saved := c.status().Saved
@@ -99,16 +115,7 @@ func TestAVBucketIsHeldUntilTheChangesOfItsCrashedActiveCanBeSaved(t *testing.T)
 func TestDeletesOnActiveWithOutdatedFilesLoseNoWrites(t *testing.T) {
 	long.Only(t)
 	inCluster(t, 1, func(_ *testing.T, c *cluster) {
-		active := c.chain().Active()
-		c.write("old", 20)
-		c.stop(active)
-		older := c.copyFiles(active)
-		c.start(active)
-		c.settle()
-		c.write("new", 5)
-		c.settle()
-		c.stop(active)
-		c.dirs[active] = older
+		active := c.stopWithOutdatedFiles()
 		c.startUnadmitted(active, func() { c.delete("old", 15) })
 		c.requireHealthy()
 		c.requireDocuments("new", 5)

@@ -140,7 +140,8 @@
 // A restarted active changes even before it is admitted, so it is compared by what its file
 // contained at startup: see unadmitted.go. If it has both lost changes and made new ones, a replica
 // replaces it, under the rules of steps 6 to 8. A replica that has everything from that file may
-// replace it even if step 6 isn't satisfied, but the possible loss is then reported.
+// replace it even if step 6 isn't satisfied, but the possible loss is then reported. A second crash
+// may bring the replaced copy back: see deleted.go.
 //
 // An incarnation that permanently refuses to be admitted has acknowledged nothing, so it may be
 // ended as if it had crashed: see refused.go.

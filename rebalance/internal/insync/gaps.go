@@ -111,6 +111,8 @@ type Poll struct {
 	At time.Time
 	// Map is the bucket's map at that time.
 	Map vbmap.Map
+	// Target is the target map of an unfinished rebalance, or nil.
+	Target vbmap.Map
 	// Answers has an entry for each node that has answered.
 	Answers map[string]workercmd.Copies
 	// Successors has, by vbucket, the node to which a rebalance is moving the active, if the
@@ -183,6 +185,7 @@ func (t *Tracker) Observe(in Poll) {
 		_, known := t.incarnations[name]
 		p.restarts[name] = t.detectRestart(name, answer)
 		if known && p.restarts[name] != none && answer.Load != "" && !answer.Admits {
+			t.noteUndeleted(p, name)
 			t.noteUnadmitted(p, name)
 		}
 		p.suspect = p.suspect || (p.restarts[name].mayBeCrash() && ((known && admitted) || (!known && len(answer.Copies) > 0)))
@@ -194,6 +197,7 @@ func (t *Tracker) Observe(in Poll) {
 		}
 	}
 	t.pruneUnadmitted(p)
+	t.pruneDeleted(p)
 	t.noteSignsOfLife(p)
 	t.noteResumed(p)
 	defer t.takeSnapshots(p)

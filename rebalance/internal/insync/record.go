@@ -44,6 +44,8 @@ type nodeRecord struct {
 	// Unadmitted holds, by vbucket, the seqno that each restarted active had on disk at startup:
 	// see [facts].unadmitted. It is ignored if Load is nil.
 	Unadmitted map[uint16]uint64 `json:"unadmitted,omitempty"`
+	// Deleted holds the node's entries in [facts].deleted, and is ignored in the same case.
+	Deleted map[uint16]deletedCopy `json:"deleted,omitempty"`
 	// Until is the node's entry in [facts].savedUntil, and Silent its entry in [facts].silent.
 	Until  time.Time `json:"until,omitzero"`
 	Silent bool      `json:"silent,omitempty"`
@@ -98,11 +100,14 @@ func (t *Tracker) TakeRecord(uuid string) ([]byte, error) {
 	}
 	for name, inc := range t.incarnations {
 		node := r.Nodes[name]
-		node.Load, node.Unadmitted = &inc, map[uint16]uint64{}
+		node.Load, node.Unadmitted, node.Deleted = &inc, map[uint16]uint64{}, map[uint16]deletedCopy{}
 		r.Nodes[name] = node
 	}
 	for key, loaded := range t.unadmitted {
 		r.Nodes[key.Node].Unadmitted[key.VB] = loaded
+	}
+	for key, old := range t.deleted {
+		r.Nodes[key.Node].Deleted[key.VB] = old
 	}
 	return json.Marshal(t.calibration.correct(r))
 }
@@ -197,6 +202,11 @@ func Load(doc store.BucketDoc, value []byte) (*Tracker, error) {
 		for vb, loaded := range record.Unadmitted {
 			if int(vb) < len(doc.Map) {
 				t.unadmitted[Key{vb, name}] = loaded
+			}
+		}
+		for vb, old := range record.Deleted {
+			if int(vb) < len(doc.Map) {
+				t.deleted[Key{vb, name}] = old
 			}
 		}
 	}

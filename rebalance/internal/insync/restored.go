@@ -7,6 +7,8 @@ package insync
 func (t *Tracker) AfterRestore() {
 	// Moves may have built new copies, which lack the tombstones that their sources had purged.
 	t.DoubtPurges()
+	// The successors of deleted copies may have become active.
+	clear(t.deleted)
 	// Nodes that were down may have come back and served clients.
 	for name := range t.silent {
 		t.silent[name], t.node(name).goneAtHandover = false, false

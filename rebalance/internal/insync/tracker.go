@@ -54,6 +54,9 @@ type facts struct {
 	//
 	// Invariant: the node of each entry also has an entry in the field incarnations.
 	unadmitted map[Key]uint64
+	// deleted has the unadmitted copies that a repair has deleted, until their successors are on
+	// disk: see deleted.go. The same invariant holds.
+	deleted map[Key]deletedCopy
 	// departed lists, by vbucket, the nodes that have left the chain, but that the active may still
 	// count towards the majority for a durable write. The entry [unknownVoters] stands for further
 	// such nodes whose names aren't known.
@@ -176,7 +179,7 @@ func New() *Tracker {
 	return &Tracker{
 		facts: facts{
 			gaps: map[Key]Gap{}, unadmitted: map[Key]uint64{}, departed: map[uint16][]string{}, inherited: map[uint16]inheritance{},
-			incarnations: map[string]incarnation{}, traces: map[string]branchSummary{},
+			deleted: map[Key]deletedCopy{}, incarnations: map[string]incarnation{}, traces: map[string]branchSummary{},
 			savedUntil: map[string]time.Time{}, silent: map[string]bool{}, purges: map[uint16]purge{},
 		},
 		evidence: evidence{nodes: map[string]*node{}, heard: map[link]time.Time{}, goals: map[Key]uint64{}, proofs: map[uint16]proof{}},
@@ -195,6 +198,7 @@ func (t *Tracker) Clone() *Tracker {
 	c.savedUntil = maps.Clone(t.savedUntil)
 	c.silent = maps.Clone(t.silent)
 	c.unadmitted = maps.Clone(t.unadmitted)
+	c.deleted = maps.Clone(t.deleted)
 	c.purges = maps.Clone(t.purges)
 	c.nodes = maps.Clone(t.nodes)
 	c.heard = maps.Clone(t.heard)

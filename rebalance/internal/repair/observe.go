@@ -65,7 +65,7 @@ func (r *run) update(ctx context.Context, f func(*insync.Tracker)) error {
 // observe passes the answers of a poll to the tracker, along with the times at which unresponsive
 // or restarted nodes were last heard from.
 func (r *run) observe(ctx context.Context, asked time.Time, answers map[string]workercmd.Copies) (err error) {
-	in := insync.Poll{At: asked, Map: r.doc.Map, Answers: answers, Successors: map[uint16]string{}}
+	in := insync.Poll{At: asked, Map: r.doc.Map, Target: r.doc.Target, Answers: answers, Successors: map[uint16]string{}}
 	for vb := range r.doc.Target {
 		if node := insync.SoleSuccessor(r.doc, uint16(vb)); node != vbmap.Undefined {
 			in.Successors[uint16(vb)] = node

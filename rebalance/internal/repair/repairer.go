@@ -364,8 +364,13 @@ func (r *run) commit(ctx context.Context, decisions []Decision, answers map[stri
 			}
 			for _, action := range d.Actions {
 				t.Reinstate(d.VB, action.Topology)
-				if action.State == mcbp.VBucketMissing && d.Chain.Contains(action.Node) && slices.Contains(d.Stale, action.Node) {
-					t.MayRollBack(insync.Key{VB: d.VB, Node: action.Node})
+				if action.State != mcbp.VBucketMissing || !d.Chain.Contains(action.Node) {
+					continue
+				}
+				key := insync.Key{VB: d.VB, Node: action.Node}
+				t.Deleting(key, answers[action.Node].Copies[d.VB].UUID)
+				if slices.Contains(d.Stale, action.Node) {
+					t.MayRollBack(key)
 				}
 			}
 			for _, s := range d.Streams {

@@ -80,11 +80,7 @@ type crashLoop struct {
 
 // diskLag is how long before each crash the disk of an embedded engine stalls, so that the crash
 // loses changes.
-//
-// The disk doesn't stall during the repairTime after a start. A known limit is in the way: if a
-// crash undoes the deletion of a copy that had diverged before its admission, the vbucket is in
-// conflict.
-const diskLag, repairTime = 300 * time.Millisecond, 2 * time.Second
+const diskLag = 300 * time.Millisecond
 
 func (w *world) beginLoop(m *machine, uptime, downtime durationRange, readDelay time.Duration) {
 	w.killEngine(m)
@@ -106,7 +102,7 @@ func (w *world) beginLoop(m *machine, uptime, downtime durationRange, readDelay 
 			if !l.lasts(life - min(life, diskLag)) {
 				return
 			}
-			if embedded, ok := running.(*kvnode.Node); ok && life-diskLag > repairTime {
+			if embedded, ok := running.(*kvnode.Node); ok {
 				embedded.SetDiskRate(kvnode.DiskStalled)
 			}
 			if !l.lasts(min(life, diskLag)) {
