@@ -14,7 +14,15 @@ func TestAnOutdatedFolderChangesNothing(t *testing.T) {
 	c.spare()
 	c.hosts[2].run("systemctl enable --now shearpin-backup.timer")
 	c.run(`cp -a cluster stale; cp -a cluster before; cp "$1/shearpin.deb" .`, lab)
-	c.then("the first operator replaces a machine", func() {
+	c.then("the first operator replaces the leader's machine", func() {
+		for _, h := range c.hosts[:2] {
+			h.run("systemctl stop shearpin")
+		}
+		c.run("shearpin wait --idle")
+		for _, h := range c.hosts[:2] {
+			h.run("systemctl start shearpin")
+		}
+		c.run("shearpin wait --managers")
 		c.stops("shearpin machines replace n2 n3=10.0.0.9 --yes", "cluster is as it was")
 		c.run("diff -r before cluster")
 		c.interruptAt(replace, "Give n3 a vote")

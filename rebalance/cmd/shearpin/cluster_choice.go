@@ -13,6 +13,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"net"
 	"os"
 	"path/filepath"
 	"slices"
@@ -22,6 +23,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/client"
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/config"
+	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/layout"
+	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 	"github.com/shearpin/shearpin/rebalance/internal/util/printable"
 )
 
@@ -61,6 +64,31 @@ func (f *managerFlags) choice() clusterChoice {
 		return clusterChoice{file: filepath.Join(folder, found[0]), folder: folder}
 	}
 	return clusterChoice{file: f.path()}
+}
+
+// description returns what the folder says about the cluster's machines. It is empty if that can't
+// be read, as for a user who only has access to a manager's files.
+func (at clusterChoice) description() *layout.Cluster {
+	if described, err := layout.Read(at.folder); err == nil && described != nil {
+		return described
+	}
+	return new(layout.Cluster)
+}
+
+// remoteManagers returns the URLs at which other machines reach the managers of c, which is a
+// configuration in the folder. While machines are being replaced, c already lists the managers that
+// will remain, so the outgoing ones are added.
+func (at clusterChoice) remoteManagers(c *config.Config) []string {
+	urls := c.Managers
+	host, _, hostErr := net.SplitHostPort(c.Management.Advertise)
+	_, port, portErr := net.SplitHostPort(c.Control.Listen)
+	if len(urls) == 0 && hostErr == nil && portErr == nil && c.Control.TLS != nil {
+		urls = []string{"https://" + net.JoinHostPort(host, port)}
+	}
+	for _, h := range at.description().OutgoingManagers() {
+		urls = lists.Union(urls, []string{"https://" + h.At(layout.ControlPort)})
+	}
+	return urls
 }
 
 // source names the flag, variable or path that has selected the cluster, for use in messages.
@@ -182,7 +210,7 @@ func (at clusterChoice) hasControl(where string) bool {
 	// A file in a cluster folder is meant for another machine, so ignore its socket path and local
 	// listen address. On this machine, they may belong to a different cluster's manager.
 	if at.folder != "" {
-		return slices.Contains(remoteManagers(c), url)
+		return slices.Contains(at.remoteManagers(c), url)
 	}
 	return slices.Contains(c.Managers, url) || url == "http://"+c.Control.Listen || url == "https://"+c.Control.Listen ||
 		(c.Control.Socket != "" && isSamePath(where, c.Resolve(c.Control.Socket)))

@@ -15,6 +15,8 @@ import (
 
 	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/rebalance/client"
+	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/config"
+	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/layout"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/web"
 	"github.com/shearpin/shearpin/rebalance/internal/advice"
 	"github.com/shearpin/shearpin/test/long"
@@ -38,8 +40,10 @@ func TestAFolderThatLacksTheLeaderIsCalledOutdated(t *testing.T) {
 	} {
 		dir := folderFor(t, func(w http.ResponseWriter, r *http.Request) {
 			leaders := map[string]string{"a new manager leads": "https://n3.test:8092", "a listed manager leads": "http://" + r.Host}
+			kinds := map[string]string{"its machine was retired": client.ObstacleRetired, "the store is unavailable": client.ObstacleStore}
 			web.Answer(w, http.StatusServiceUnavailable, client.Refusal{Error: &client.Problem{
 				Code: client.CodeNotLeader, Text: "this manager does not lead: " + obstacle, Leader: leaders[obstacle],
+				Obstacle: kinds[obstacle],
 			}})
 		})
 		status := start("", "status", "--config", dir)
@@ -50,6 +54,33 @@ func TestAFolderThatLacksTheLeaderIsCalledOutdated(t *testing.T) {
 			assert.NotContains(t, status.err.String(), advice.OutdatedFolder(dir).Command)
 		}
 	}
+}
+
+// The replacement of n2 has rewritten the folder, and was interrupted while n2 leads.
+func TestTheFolderOfAnUnfinishedReplacementStillReachesTheLeavingLeader(t *testing.T) {
+	const leader = "https://127.0.0.1:8092"
+	dir := folderFor(t, http.NotFound)
+	private := filepath.Join(dir, layout.Private)
+	require.NoError(t, os.Mkdir(private, 0o700))
+	describe := func(change string) {
+		text := `{"format": 3, "change": {"id": "X", "leaving": [{"name": "n2", "address": "127.0.0.1", "manager": true}]` + change + "}}"
+		require.NoError(t, os.WriteFile(filepath.Join(private, layout.Description), []byte(text), 0o600))
+	}
+	flags := &managerFlags{Config: dir}
+	c, err := config.LoadControl(flags.choice().file)
+	require.NoError(t, err)
+	redirected := &client.Problem{Code: client.CodeNotLeader, Leader: leader}
+
+	describe(`, "recovery": {}`)
+	assert.NotContains(t, flags.choice().remoteManagers(c), leader, "a lost machine may come back with an old store")
+
+	describe("")
+	assert.Contains(t, flags.choice().remoteManagers(c), leader)
+	require.ErrorContains(t, flags.withFolderAdvice(redirected), "finish that first, with: shearpin machines retire n2")
+	assert.NotContains(t, flags.withFolderAdvice(redirected).Error(), advice.OutdatedFolder(dir).Command)
+
+	require.NoError(t, os.WriteFile(filepath.Join(private, layout.Finished), []byte("X\n"), 0o600))
+	assert.NotContains(t, flags.choice().remoteManagers(c), leader)
 }
 
 func TestTheAdviceForAManagerThatDoesNotLeadFollowsItsObstacle(t *testing.T) {

@@ -93,28 +93,18 @@ func (f *managerFlags) connect() (*client.Client, error) {
 	case err != nil:
 		return nil, err
 	case at.folder != "":
-		return connectRemote(c, at.file)
+		return connectRemote(c, at)
 	}
 	return connectConfigured(c)
 }
 
 // connectRemote connects to the managers in c, a configuration that is meant for another machine.
 // It ignores the configured unix socket, which is on that machine.
-func connectRemote(c *config.Config, path string) (*client.Client, error) {
-	if c.Managers = remoteManagers(c); len(c.Managers) == 0 {
-		return nil, fmt.Errorf("%s doesn't say how to reach the manager from another machine: use --control", path)
+func connectRemote(c *config.Config, at clusterChoice) (*client.Client, error) {
+	if c.Managers = at.remoteManagers(c); len(c.Managers) == 0 {
+		return nil, fmt.Errorf("%s doesn't say how to reach the manager from another machine: use --control", at.file)
 	}
 	return connectManagers(c)
-}
-
-// remoteManagers returns the URLs at which other machines reach the managers of c, if any.
-func remoteManagers(c *config.Config) []string {
-	host, _, hostErr := net.SplitHostPort(c.Management.Advertise)
-	_, port, portErr := net.SplitHostPort(c.Control.Listen)
-	if len(c.Managers) > 0 || hostErr != nil || portErr != nil || c.Control.TLS == nil {
-		return c.Managers
-	}
-	return []string{"https://" + net.JoinHostPort(host, port)}
 }
 
 // connectConfigured connects to the manager that c configures or, if there are several managers, to
@@ -285,6 +275,9 @@ func (f *managerFlags) withFolderAdvice(err error) error {
 	if unreadable == nil && anyRefusal(err, func(p *client.Problem) bool {
 		return (p.Leader != "" && !slices.Contains(c.Managers, p.Leader)) || p.Obstacle == client.ObstacleRetired
 	}) {
+		if unfinished := at.description().CheckFinished(); unfinished != nil { // the folder is ahead of the machines
+			return errors.Join(err, unfinished)
+		}
 		return fmt.Errorf("%w\n%s", err, advice.OutdatedFolder(at.folder))
 	}
 	return err

@@ -268,6 +268,20 @@ func (c *Cluster) StayingManagers() []Host {
 	return slices.DeleteFunc(slices.Clone(c.ManagerHosts()), func(h Host) bool { return slices.Contains(c.Change.Promoted, h.Name) })
 }
 
+// OutgoingManagers returns the retired hosts whose managers may still lead, because the change is
+// unfinished. A host that was declared lost doesn't count: it may have the store of the old quorum.
+func (c *Cluster) OutgoingManagers() (hosts []Host) {
+	if !c.unfinished || c.Change.Recovery != nil {
+		return nil
+	}
+	for _, l := range c.Change.Leaving {
+		if l.Manager {
+			hosts = append(hosts, l.Host())
+		}
+	}
+	return hosts
+}
+
 // ChangesManagers reports whether the list of managers changes.
 func (ch *Change) ChangesManagers() bool {
 	return len(ch.Promoted) > 0 || slices.ContainsFunc(ch.Leaving, func(l Leaving) bool { return l.Manager })
