@@ -108,6 +108,10 @@ func (c *agentCommand) replicate(file *config.Agent, log *slog.Logger, level *sl
 		up.Monitoring = monitoring
 		err = announce(up, c.Ready, s)
 	}
+	stopWatchdog := func() {}
+	if err == nil {
+		stopWatchdog, err = startWatchdog(func(ctx context.Context) { probeAgent(ctx, agent) }, log)
+	}
 	for waiting := err == nil; waiting; {
 		select {
 		case <-hangups:
@@ -119,8 +123,16 @@ func (c *agentCommand) replicate(file *config.Agent, log *slog.Logger, level *sl
 			err, waiting = fmt.Errorf("the agent stopped because its top-level supervisor exited: %w", agent.Err()), false
 		}
 	}
+	stopWatchdog()
 	endMonitoring()
 	return errors.Join(err, closeWithin(shutdownTimeout, "agent", agent.Close, s))
+}
+
+// probeAgent returns once the agent's server and all its supervisors have answered. It waits for
+// neither the engine nor a manager, because a restart of the agent wouldn't bring those back.
+func probeAgent(ctx context.Context, agent *rebalance.Agent) {
+	agent.Status()         //nolint:contextcheck // it has its own timeout
+	_, _ = agent.Tree(ctx) // an agent that has stopped exits by itself
 }
 
 // reload rereads the agent's configuration file, and applies the settings that can be changed

@@ -141,6 +141,10 @@ func (c *serveCommand) serve(file *config.Config, log *slog.Logger, level *slog.
 		}
 	}()
 	err = announce(managerStartup{Socket: manager.Socket(), Addr: manager.Addr()}, c.Ready, s)
+	stopWatchdog := func() {}
+	if err == nil {
+		stopWatchdog, err = startWatchdog(manager.Probe, log)
+	}
 	if err == nil {
 		select {
 		case <-s.signals:
@@ -148,6 +152,7 @@ func (c *serveCommand) serve(file *config.Config, log *slog.Logger, level *slog.
 		case err = <-manager.Failed():
 		}
 	}
+	stopWatchdog()
 	limit := manager.TimeToClose(shutdownTimeout + file.Limits.Stop.Of()) // a running rebalance is stopped first
 	return errors.Join(err, closeWithin(limit, "manager", manager.Close, s))
 }

@@ -51,6 +51,17 @@ func (m *Manager) readyz(ctx context.Context, _ *http.Request) (client.Readiness
 	return client.Readiness{Status: "ready", Missing: downNodes(statuses)}, nil
 }
 
+// Probe returns once the leader's orchestrator and all its supervisors have answered, so it blocks
+// while the manager hangs. It queries neither the nodes nor the store, because a restart of the
+// manager wouldn't bring those back. On a standby, it returns at once.
+func (m *Manager) Probe(ctx context.Context) {
+	if isClosed(m.leads) {
+		// An error is an answer too, and a manager that has stopped exits by itself.
+		_, _ = m.cluster.State(ctx)
+		_, _ = m.cluster.Tree(ctx)
+	}
+}
+
 func unready(text string, missing []string) error {
 	if len(missing) > 0 {
 		text += "; " + strings.Join(missing, "; ")
