@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"math"
 	"strconv"
+	"strings"
 
 	"github.com/shearpin/shearpin/rebalance/internal/util/openfiles"
 )
@@ -134,4 +135,35 @@ func (c *Config) fewFiles() string {
 		return ""
 	}
 	return fitConnections(settings, c.readLaunch().OpenFiles)
+}
+
+// unappliedLimits compares the configured connection limits with those in the daemon's statistics.
+// It returns a warning that names the settings that differ, or "".
+//
+// At its start, the daemon gives all spare file descriptors to its data files. So it accepts a
+// higher max_connections in a reload, but silently cuts it back. It also keeps a limit that has
+// been removed from its settings.
+func (c *Config) unappliedLimits(stats object) string {
+	settings, openFiles := c.ownSettings(), c.readLaunch().OpenFiles
+	if settings == nil || stats["max_user_connections"] == nil {
+		return ""
+	}
+	fitConnections(settings, openFiles)
+	var kept []string
+	compare := func(key string, used, fallback uint64) {
+		if wanted := countOr(settings[key], fallback); used != wanted {
+			kept = append(kept, fmt.Sprintf("%s %d instead of %d", key, used, wanted))
+		}
+	}
+	system := countOr(stats["max_system_connections"], 0)
+	compare("max_connections", countOr(stats["max_user_connections"], 0)+system, defaultConnections)
+	compare("system_connections", system, defaultSystemConnections)
+	if kept == nil {
+		return ""
+	}
+	cure := "restart the engine to apply the change"
+	if countOr(settings["max_connections"], defaultConnections) > roomForConnections(openFiles) {
+		cure = fmt.Sprintf("raise the engine's limit of %d open files, and restart it", openFiles)
+	}
+	return fmt.Sprintf("its engine still uses %s; %s", strings.Join(kept, " and "), cure)
 }

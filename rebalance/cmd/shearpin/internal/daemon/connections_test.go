@@ -104,3 +104,17 @@ func TestAPairOfConnectionLimitsIsKeptButMayCauseAWarning(t *testing.T) {
 	clients, system := written(t, `{"max_connections": 900, "system_connections": 900}`)
 	assert.Equal(t, [2]uint64{0, 900}, [2]uint64{clients, system})
 }
+
+func TestLimitsThatNeedARestartAreNamed(t *testing.T) {
+	for _, test := range []struct{ settings, clients, system, want string }{
+		{`{}`, "55000", "5000", ""},
+		{`{"max_connections": 40}`, "20", "5000", ""},
+		{`{"max_connections": 400}`, "20", "5000", "uses max_connections 5020 instead of 5200; restart the engine"},
+		{`{}`, "50", "200", "max_connections 250 instead of 60000 and system_connections 200 instead of 5000; restart"},
+	} {
+		config := &Config{Folder: t.TempDir(), Settings: []byte(test.settings)}
+		warning := config.unappliedLimits(object{"max_user_connections": test.clients, "max_system_connections": test.system})
+		assert.Contains(t, warning, test.want, test.settings)
+		assert.Equal(t, test.want == "", warning == "", warning)
+	}
+}

@@ -97,7 +97,9 @@ func (c *Config) writePrivileges(entries object, g gate) error {
 		g.restrict(entry)
 	}
 	entries[c.User] = users.Privileges{Domain: "local", Node: []string{"all"}, Buckets: g.managersBuckets()}
-	keeper := users.Privileges{Domain: "local", Node: []string{"NodeSupervisor"}, Buckets: map[string][]string{"*": {"SimpleStats"}}}
+	keeper := users.Privileges{
+		Domain: "local", Node: []string{"NodeSupervisor", "Stats"}, Buckets: map[string][]string{"*": {"SimpleStats"}},
+	}
 	entries[keeperUser] = keeperEntry{keeper, g}
 	text, err := json.MarshalIndent(entries, "", "  ")
 	if err != nil {

@@ -2,6 +2,7 @@ package daemon
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"crypto/sha256"
 	"encoding/json"
@@ -69,6 +70,8 @@ type Keeper struct {
 	// connection to the daemon ends.
 	applied    [sha256.Size]byte
 	usersKnown bool
+	// unapplied is the warning about settings that the daemon has accepted but doesn't use, or "".
+	unapplied string
 	// The gate field caches the list of buckets that applications may not use yet. It is reset to
 	// nil after a reconnect or a change to the list, and is then read again from privilegesFile.
 	gate *gate
@@ -145,15 +148,18 @@ func (k *Keeper) Run(ctx context.Context, log *slog.Logger) {
 	published := unknownNote // an earlier agent may have left a problem in the file
 	for problem := ""; ctx.Err() == nil; {
 		var lost <-chan struct{}
-		interval := retryInterval
+		interval, unapplied := retryInterval, ""
 		err := k.withLock(ctx, func(ctx context.Context) error {
 			updated, err := k.update(ctx)
 			if updated {
 				log.Info("daemon_updated")
 			}
+			if updated && k.unapplied != "" {
+				log.Warn("daemon_needs_restart", "reason", k.unapplied)
+			}
 			err = errors.Join(err, k.openBuckets(ctx))
 			if k.client != nil {
-				lost, interval = k.client.Done(), keepInterval
+				lost, interval, unapplied = k.client.Done(), keepInterval, k.unapplied
 			}
 			return err
 		})
@@ -174,7 +180,7 @@ func (k *Keeper) Run(ctx context.Context, log *slog.Logger) {
 		if err != nil && lost != nil {
 			interval, failure = refusedInterval, problemNote{hoststat.OtherProblem, problem}
 		} else if lost != nil {
-			failure = problemNote{hoststat.FewFiles, k.config.Load().fewFiles()}
+			failure = problemNote{hoststat.FewFiles, cmp.Or(k.config.Load().fewFiles(), unapplied)}
 		}
 		published = k.publish(failure, published, log)
 		if lost != nil && time.Since(logsChecked) >= logInterval {
@@ -309,10 +315,24 @@ func (k *Keeper) refresh(ctx context.Context) error {
 	return err
 }
 
-// reloadSettings makes the daemon read its settings. The daemon does not say which setting it
-// refuses, so after a refusal each one is checked separately.
+// readBack sets k.unapplied from the connection limits that the daemon uses. The daemon has no
+// statistics for its other settings.
+func (k *Keeper) readBack(ctx context.Context) error {
+	stats := object{}
+	if err := k.client.Stats(ctx, "", func(key, value string) { stats[key] = value }); err != nil {
+		return fmt.Errorf("reading the engine's settings back: %w", err)
+	}
+	k.unapplied = k.config.Load().unappliedLimits(stats)
+	return nil
+}
+
+// reloadSettings makes the daemon read its settings, and checks that it uses them. The daemon does
+// not say which setting it refuses, so after a refusal each one is checked separately.
 func (k *Keeper) reloadSettings(ctx context.Context) error {
 	refusal := k.send(ctx, "the settings", mcbp.Packet{Opcode: opConfigReload})
+	if refusal == nil {
+		return k.readBack(ctx)
+	}
 	if !errors.As(refusal, new(mcbp.Status)) {
 		return refusal
 	}
