@@ -60,6 +60,7 @@ func initHosts(pc *processCluster, nodes, managers int, edits ...string) *hosts 
 		agent: freePort(t), management: freePort(t), trusted: x509.NewCertPool(),
 	}
 	args := []string{"init", "--managers", strconv.Itoa(managers), "--bucket", "orders", "--daemon", cmp.Or(*engine, "embedded")}
+	args = append(args, "--replicas", strconv.Itoa(min(1, nodes-1))) // faults are harder with one; tests that want two edit the file
 	for i := range nodes {
 		args = append(args, "--host", fmt.Sprint("n", i, "=", hostAddress(i)))
 	}

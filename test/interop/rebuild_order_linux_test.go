@@ -30,7 +30,7 @@ func TestReplicasAreRebuiltWithLeastWork(t *testing.T) {
 	slow := s.slowness()
 	s.setSlowness(slowness{diskRate: unlimited})
 	s.startCluster(vbuckets, "auto_failover:", "#")
-	s.must("buckets", "create", "tiny", "--vbuckets", "8")
+	s.must("buckets", "create", "tiny", "--vbuckets", "8", "--replicas", "1")
 	s.must("wait", "--healthy")
 	at, victim, lostBytes := s.admin(0), s.engines[3], 3*12*slow.diskRate
 	data := kvclient.New(kvclient.Options{Bucket: "orders", Seeds: []string{at.Addr}, Credentials: at.Credentials, TLS: at.TLS})

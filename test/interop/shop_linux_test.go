@@ -58,7 +58,8 @@ type shop struct {
 func newShop(h *hosts, vbuckets int, documents map[string]int) *shop {
 	h.start()
 	for bucket, kind := range map[string]string{sessionsBucket: "ephemeral", queueBucket: "persistent"} {
-		h.must("buckets", "create", bucket, "--kind", kind, "--vbuckets", fmt.Sprint(vbuckets), "--quota", ampleQuota(documents[bucket]))
+		h.must("buckets", "create", bucket, "--kind", kind, "--replicas", "1",
+			"--vbuckets", fmt.Sprint(vbuckets), "--quota", ampleQuota(documents[bucket]))
 	}
 	h.must("wait", "--healthy", "--buckets", strings.Join(shopBuckets, ","))
 	return &shop{hosts: h, shopJudge: newShopJudge(h.t), documents: documents}

@@ -36,7 +36,7 @@ func (t *measurement) startBuckets(count int) []string {
 	t.startCluster(*costsVBuckets, "auto_failover:", "#")
 	for i := 1; i < count; i++ {
 		names = append(names, fmt.Sprint("more-", i))
-		t.must("buckets", "create", names[i], "--vbuckets", strconv.Itoa(*costsVBuckets))
+		t.must("buckets", "create", names[i], "--replicas", "1", "--vbuckets", strconv.Itoa(*costsVBuckets))
 	}
 	t.must("wait", "--healthy")
 	return names

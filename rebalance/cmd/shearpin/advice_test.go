@@ -480,18 +480,6 @@ var stories = map[string]func(t *testing.T){
 		c.follow(c.awaitOutput("shearpin status", "being replaced"), advice.UnfinishedReplacement())
 		assert.NotContains(t, c.awaitOutput("shearpin status", "orders"), "being replaced")
 	},
-	"a new cluster has one replica": func(t *testing.T) {
-		c := newFaultyCluster(t, 3, 3, 1)
-		const create = "shearpin init --host n0=127.0.0.1 --host n1=127.0.0.2 --host n2=127.0.0.3 --bucket orders --folder "
-		text, err := c.run(create + "chosen --replicas 1")
-		require.NoError(t, err, text)
-		assert.NotContains(t, text, "recommended")
-		text, err = c.run(create + "default")
-		require.NoError(t, err, text)
-		c.follow(text, advice.SecondReplica("orders"))
-		c.require("shearpin rebalance")
-		assert.Len(t, c.chains()[0].Replicas(), 2)
-	},
 	"vbuckets were recreated empty": func(t *testing.T) {
 		c := newFaultyCluster(t, 2, 2, 0)
 		c.require("shearpin backup create orders saved")
@@ -560,7 +548,7 @@ var stories = map[string]func(t *testing.T){
 		text = c.awaitOutput("shearpin explain orders 0", "that the active lacks")
 		assert.Regexp(t, name+` +- +dead +7 `, text, "what would be given up")
 		c.follow(text, advice.Diverged(name))
-		c.require("shearpin buckets create carts --vbuckets 4; shearpin rebalance --bucket carts") // this node has no such copy
+		c.require("shearpin buckets create carts --vbuckets 4 --replicas 1; shearpin rebalance --bucket carts") // this node has no such copy
 		c.require("shearpin rebalance")
 		assert.NotContains(t, c.awaitOutput("shearpin explain orders 0", "orders"), "that the active lacks")
 		c.requireDocuments()

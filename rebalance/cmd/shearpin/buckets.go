@@ -61,7 +61,7 @@ type bucketsCreateCommand struct {
 
 	Name      string       `arg:"" help:"The bucket's name."`
 	VBuckets  int          `name:"vbuckets" default:"1024" help:"Number of vbuckets; cannot be changed later (${default})."`
-	Replicas  int          `default:"1" help:"Number of replicas, 0 to 3 (${default})."`
+	Replicas  *int         `placeholder:"N" help:"Number of replicas, 0 to 3. Default: 2 for a persistent bucket in a cluster of three or more nodes, and otherwise 1."`
 	Quota     config.Quota `placeholder:"SIZE" help:"Memory quota per node, such as 512MiB or 2GiB (256MiB)."`
 	QuotaMiB  int64        `name:"quota-mib" hidden:"" help:"Like --quota, but in MiB."`
 	Directory string       `placeholder:"DIR" help:"Where each node stores the bucket, as a path on that node."`
@@ -103,6 +103,15 @@ func (c *bucketsCreateCommand) validate() error {
 func (c *bucketsCreateCommand) run(s streams) int {
 	bucket, done := settings.Merge(client.Bucket{Name: c.Name, AllowLoss: c.AllowLoss}, c), "created "+c.Name
 	return call(&c.managerFlags, s, func(api *client.Client, ctx context.Context) (client.NewBucket, error) {
+		if c.Replicas == nil && bucket.Kind != rebalance.Ephemeral {
+			members, err := api.Nodes(ctx) // failed-over nodes count, because they may only be rebooting
+			if err != nil {
+				return client.NewBucket{}, err
+			}
+			if hasRoomForSafeReplicas(len(members)) {
+				bucket.Replicas, done = new(safeReplicas), done+", which "+safeReplicasCost
+			}
+		}
 		made, refusal := api.CreateBucket(ctx, bucket)
 		if !c.mayExist(refusal) {
 			return made, refusal

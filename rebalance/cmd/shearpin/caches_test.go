@@ -221,7 +221,7 @@ func TestCacheSurvivesFaultsAlongsidePersistentBucket(t *testing.T) {
 	needs.That(t, *cacheDuration > 0, "-cache.for")
 	rc := inCacheDrill(t, 3)
 	rc.startAgents()
-	rc.run("buckets create orders --vbuckets 16 --quota 64MiB")
+	rc.run("buckets create orders --vbuckets 16 --quota 64MiB --replicas 1")
 	orders := rc.fill("orders", defaultCollection, "order", 2000, 100)
 	rc.run("auto-failover on --after 10s --max-nodes 100 --rebuild-after 2s --add-back-after 10s")
 	rc.fillCache()

@@ -147,7 +147,7 @@ func (c *initCommand) write(text []byte, token string) error {
 // bucketFlags are the settings of the first bucket.
 type bucketFlags struct {
 	VBuckets *int         `name:"vbuckets" placeholder:"N" help:"The first bucket's number of vbuckets; cannot be changed later (1024)."`
-	Replicas *int         `placeholder:"N" help:"The first bucket's number of replicas, 0 to 3. Default: 1, or 0 with a single node. With 2, durable writes work while a node is down."`
+	Replicas *int         `placeholder:"N" help:"The first bucket's number of replicas, 0 to 3. With 2, durable writes work while a node is down. Default: 2 with three or more --host, 0 with a single node, and otherwise 1."`
 	Quota    config.Quota `placeholder:"SIZE" help:"The first bucket's memory quota per node, such as 512MiB or 2GiB (256MiB)."`
 }
 

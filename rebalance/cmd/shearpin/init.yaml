@@ -41,10 +41,11 @@ peer_tls: {ca: peers/ca.pem, certificate: peers/manager-m1.pem, key: peers/manag
 auto_failover:
   mode: "on" # or watch, or off
   after: 15s
-  max_nodes: 1 # until a rebalance is complete
+  max_nodes: 1 # until the buckets have all their replicas again
   rebuild_after: 1s # with one replica, durable writes wait for the rebuild
   add_back_after: 30s
   hand_over: true # a node's actives move away before its engine is stopped cleanly
+  disk_period: 2m # how long a disk may fail or hang before its node is failed over
 
 {{end -}}
 # Buckets are created if they are missing. To change one later, use shearpin buckets edit.
@@ -73,7 +74,7 @@ control:
 #  listen: manager.example.com:8091
 
 # Starts a failed rebalance again.
-#retry: {enabled: true, after: 5m, max_attempts: 2}
+retry: {enabled: true, after: 1m, max_attempts: 3}
 
 # Slows rebalances down, for the sake of clients. shearpin throttle changes it at any time.
 #throttle: {bytes_per_second: 200MiB}

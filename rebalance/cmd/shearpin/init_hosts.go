@@ -6,7 +6,6 @@ import (
 	"fmt"
 
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/layout"
-	"github.com/shearpin/shearpin/rebalance/internal/advice"
 )
 
 // hostFlags make init write the files of a whole cluster.
@@ -61,15 +60,17 @@ func (c *initCommand) validateHosts() error {
 
 // runOnHosts writes the folder of a whole cluster.
 func (c *initCommand) runOnHosts(s streams) int {
-	recommend := false
+	hasChosenReplicas := false
 	exit := c.change.runOn(func() (*layout.Cluster, error) {
 		cluster, err := c.readOrNew()
-		recommend = err == nil && len(cluster.Hosts) == 0 && len(c.Host) >= 3 && c.Replicas == nil
+		hasChosenReplicas = err == nil && len(cluster.Hosts) == 0 && c.Replicas == nil && hasRoomForSafeReplicas(len(c.change.hosts))
+		if hasChosenReplicas {
+			cluster.BucketSettings.Replicas = new(safeReplicas)
+		}
 		return cluster, err
 	}, s)
-	if exit == exitComplete && recommend {
-		fmt.Fprintf(s.err, "%s gets one replica, so some durable writes will fail whenever a node is down or restarts. %s\n",
-			c.Bucket, advice.SecondReplica(c.Bucket))
+	if exit == exitComplete && hasChosenReplicas {
+		fmt.Fprintf(s.err, "%s %s.\n", c.Bucket, safeReplicasCost)
 	}
 	return exit
 }
@@ -101,12 +102,21 @@ func (c *initCommand) readOrNew() (*layout.Cluster, error) {
 		fresh := layout.New(cmp.Or(c.Managers, managers), cmp.Or(c.Daemon, "/opt/couchbase/bin/memcached"), c.Bucket)
 		fresh.BucketSettings = c.settings()
 		return fresh, c.checkBucket(len(hosts))
-	case c.bucketFlags != (bucketFlags{}) && c.settings().YAML(len(known.Hosts)) != known.BucketSettings.YAML(len(known.Hosts)):
+	case c.bucketFlags != (bucketFlags{}) && !c.repeatsBucketOf(known):
 		return nil, fmt.Errorf("%s already contains a cluster; --vbuckets, --replicas and --quota are only for a new cluster", dir)
 	case c.Bucket != defaultBucket && c.Bucket != known.Bucket:
 		return nil, fmt.Errorf("%s already contains a cluster; --bucket cannot be changed", dir)
 	}
 	return known, nil
+}
+
+// repeatsBucketOf reports whether the flags describe the first bucket of an existing cluster. The
+// default number of replicas depends on the release and on the hosts that the cluster began with,
+// so without --replicas any number matches.
+func (c *initCommand) repeatsBucketOf(known *layout.Cluster) bool {
+	given := c.settings()
+	given.Replicas = cmp.Or(given.Replicas, known.BucketSettings.Replicas)
+	return given.YAML(len(known.Hosts)) == known.BucketSettings.YAML(len(known.Hosts))
 }
 
 func (c *initCommand) replaces() bool { return c.ReplaceCA != "" || c.ReplaceSecrets }

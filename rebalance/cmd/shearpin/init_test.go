@@ -7,6 +7,7 @@ import (
 	"regexp"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -36,7 +37,9 @@ func TestInitTurnsAutomaticFailoverOnIfAllNodesHaveAgents(t *testing.T) {
 		assert.Equal(t, mode, file.AutoFailover.Mode, agents)
 		if settings := file.AutoFailover.Settings(); mode == "on" {
 			assert.Equal(t, []string{"15s", "30s"}, []string{settings.After.Duration().String(), settings.AddBackAfter.Duration().String()})
+			assert.Equal(t, 2*time.Minute, settings.DiskPeriod.Duration())
 		}
+		assert.True(t, file.Retry.Enabled)
 	}
 }
 

@@ -254,11 +254,6 @@ func WrongInMaintenance() []Advice {
 // TooFewReplicas is for a replica that no rebalance has built yet.
 func TooFewReplicas() Advice { return Advice{"Build the missing replicas", command("rebalance")} }
 
-// SecondReplica is for a new cluster that has enough nodes for two replicas, but only gets one.
-func SecondReplica(bucket string) Advice {
-	return Advice{"Two are recommended; once the cluster runs, set them and rebalance", command("buckets edit", bucket, "--replicas", "2")}
-}
-
 // UnfinishedReplacement is the advice for a cluster in which a command has begun to replace or
 // retire machines, but has not recorded that it has finished.
 func UnfinishedReplacement() Advice {
@@ -348,8 +343,7 @@ func LeavingDown(nodes, down, buckets []string) Advice {
 }
 
 // FullDiskHandover advises a graceful failover for a node that is about to stop and has a full
-// disk. A node normally asks for its actives to be moved away by writing a file, which a full disk
-// prevents.
+// disk, if there is no room for the file with which the node asks for a handover.
 //
 // The text also says where to run the command, because the node's own machine may have no access to
 // the managers.

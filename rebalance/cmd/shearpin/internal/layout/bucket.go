@@ -14,18 +14,24 @@ type BucketSettings struct {
 	Quota    int64 `json:"quota_bytes,omitempty"`
 }
 
-const defaultVBuckets = 1024
+const (
+	defaultVBuckets = 1024
+	defaultQuota    = 256 << 20
+)
 
-// settingsOf converts a bucket from a manager's configuration file to [BucketSettings]. If the
-// bucket just has the default settings for a cluster with this number of nodes, the result is the
-// zero value, which means "use the defaults".
-func settingsOf(b config.Bucket, nodes int) (defaults BucketSettings) {
-	if settings := (BucketSettings{
-		new(cmp.Or(b.VBuckets, defaultVBuckets)), b.Replicas, int64(b.Quota),
-	}); settings.YAML(nodes) != defaults.YAML(nodes) {
-		return settings
+// settingsOf converts a bucket from a manager's configuration file to [BucketSettings]. It leaves
+// out the settings that have their defaults for a cluster with this number of nodes.
+func settingsOf(b config.Bucket, nodes int) (settings BucketSettings) {
+	if b.VBuckets != 0 && b.VBuckets != defaultVBuckets {
+		settings.VBuckets = &b.VBuckets
 	}
-	return defaults
+	if b.Replicas != nil && *b.Replicas != min(config.DefaultReplicas, nodes-1) {
+		settings.Replicas = b.Replicas
+	}
+	if b.Quota != defaultQuota {
+		settings.Quota = int64(b.Quota)
+	}
+	return settings
 }
 
 // YAML returns the bucket's lines in the configuration of a cluster with the given number of nodes.
@@ -34,5 +40,5 @@ func (b BucketSettings) YAML(nodes int) string {
     replicas: %d # 0 to 3; each needs another node
     quota: %v # memory on each node`,
 		*cmp.Or(b.VBuckets, new(defaultVBuckets)), *cmp.Or(b.Replicas,
-			new(min(config.DefaultReplicas, nodes-1))), config.Bytes(cmp.Or(b.Quota, 256<<20)))
+			new(min(config.DefaultReplicas, nodes-1))), config.Bytes(cmp.Or(b.Quota, defaultQuota)))
 }

@@ -54,6 +54,11 @@ type Cluster struct {
 	// over gracefully before its engine shuts down. Like AddsBack, it is false for clusters that
 	// were created before the field existed, which was added in 0.9.
 	HandsOver bool `json:"hands_over,omitempty"`
+	// WatchesDisks means that the generated manager configurations have a disk_period, and Retries
+	// that they turn on the retry of failed rebalances. Both are false for clusters that were
+	// created before 1.4.
+	WatchesDisks bool `json:"watches_disks,omitempty"`
+	Retries      bool `json:"retries,omitempty"`
 
 	// Change is the latest change to the machines, such as retiring or replacing a host, or nil.
 	// Merely adding nodes doesn't count. A finished change is kept until nodes are added or the CAs
@@ -97,7 +102,7 @@ type Request struct {
 func New(managers int, daemon, bucket string) *Cluster {
 	return &Cluster{
 		Format: format, Managers: managers, Daemon: daemon, Bucket: bucket, User: "@ns_server", SystemPort: SystemPort,
-		AddsBack: true, HandsOver: true,
+		AddsBack: true, HandsOver: true, WatchesDisks: true, Retries: true,
 	}
 }
 

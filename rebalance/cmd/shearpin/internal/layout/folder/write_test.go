@@ -89,7 +89,7 @@ func TestCertificatesListAllHostAddresses(t *testing.T) {
 	}
 	stored, err := os.ReadFile(filepath.Join(dir, layout.Private, layout.Description))
 	require.NoError(t, err)
-	fixture, err := os.ReadFile("../testdata/hands_over/" + layout.Description)
+	fixture, err := os.ReadFile("../testdata/watches_disks/" + layout.Description)
 	require.NoError(t, err)
 	assert.JSONEq(t, string(fixture), string(stored))
 
@@ -186,8 +186,10 @@ func TestNewManagerInheritsClusterAddBackSetting(t *testing.T) {
 		require.NoError(t, err)
 		assert.Equal(t, addsBack, c.AddsBack)
 		assert.Equal(t, addsBack, c.HandsOver)
+		assert.Equal(t, addsBack, c.WatchesDisks)
+		assert.True(t, c.Retries)
 	}
-	for fixture, want := range map[string]bool{"0.4": false, "addresses": false, "adds_back": true} {
+	for fixture, want := range map[string]bool{"0.4": false, "addresses": false, "adds_back": true, "hands_over": true} {
 		dir := t.TempDir()
 		require.NoError(t, os.CopyFS(filepath.Join(dir, layout.Private), os.DirFS("../testdata/"+fixture)))
 		c, err := layout.Read(dir)
@@ -195,6 +197,7 @@ func TestNewManagerInheritsClusterAddBackSetting(t *testing.T) {
 		assert.Equal(t, want, c.AddsBack, fixture)
 		text, err := configs.Render(c, "cluster.yaml", c.Hosts[0])
 		require.NoError(t, err)
-		assert.NotContains(t, string(text), "hand_over", fixture)
+		assert.Equal(t, fixture == "hands_over", strings.Contains(string(text), "hand_over"), fixture)
+		assert.NotRegexp(t, "disk_period|retry", string(text), fixture)
 	}
 }
