@@ -31,8 +31,9 @@ type AutoFailoverSettings struct {
 	// After is how long nodes must have been down before they are failed over, counted from their
 	// last answer: 1 s to 1 h, by default 2 min.
 	After Seconds `json:"after_s"`
-	// MaxNodes is how many nodes may be failed over automatically before an operator has to reset
-	// the count: 1 to 100, by default 1.
+	// MaxNodes limits the count of automatic failovers: 1 to 100, by default 1. A failover counts
+	// until its node has returned or, unless its cause was a disk, until all buckets have their
+	// replicas again.
 	MaxNodes int `json:"max_nodes"`
 	// RebuildAfter is the time from an automatic failover until the missing replicas are rebuilt:
 	// 1 s to 24 h, by default 1 min, or [Never], which is -1.
@@ -72,7 +73,7 @@ type AutoFailover struct {
 	// Decision says whether the nodes that are down get failed over. It is nil if no node has been
 	// down for too long.
 	Decision *AutoFailoverDecision `json:"decision,omitempty"`
-	// Count is how many nodes were failed over automatically since the count was reset.
+	// Count is how many automatic failovers count towards MaxNodes.
 	Count int `json:"count,omitempty"`
 	// Rebuild is nil unless replicas are waiting to be rebuilt, or are being rebuilt.
 	Rebuild *Rebuild `json:"rebuild,omitempty"`
@@ -168,9 +169,7 @@ const (
 	// needs more than half of the nodes to be up. If several managers share the store, exactly half
 	// is enough.
 	RefusedNoMajority AutoFailoverRefusal = "no_majority"
-	// RefusedMaxNodes means that the failover would exceed [AutoFailoverSettings].MaxNodes. The
-	// nodes that were failed over automatically since the count was last reset count towards that
-	// limit.
+	// RefusedMaxNodes means that the failover would exceed [AutoFailoverSettings].MaxNodes.
 	RefusedMaxNodes AutoFailoverRefusal = "max_nodes"
 	// RefusedNoCopy means that some vbuckets have no copy on any other node.
 	RefusedNoCopy AutoFailoverRefusal = "no_copy"

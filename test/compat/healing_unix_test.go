@@ -182,8 +182,7 @@ func (s selfHealing) provoke(ctx context.Context, manager *rebalance.Cluster, ki
 	case "return":
 		require.NoError(t, engine.Signal(syscall.SIGSTOP))
 		require.Eventually(t, func() bool {
-			auto := manager.AutoFailover()
-			return auto.Count == 1 && auto.Rebuild == nil
+			return len(manager.Incidents()) > 0 && manager.AutoFailover().Rebuild == nil
 		}, 2*within, 100*time.Millisecond)
 		require.NoError(t, engine.Signal(syscall.SIGCONT))
 	case "failback":

@@ -123,7 +123,7 @@ func (w *twoBuckets) awaitRebuild() rebalance.Status {
 
 func (w *twoBuckets) awaitReturn() {
 	w.T.Helper()
-	status := w.await("healed", func(s rebalance.Status) bool { return s.AutoFailover.Count == 0 })
+	status := w.await("healed", func(s rebalance.Status) bool { return len(s.Returns) == 0 })
 	for _, b := range status.Buckets {
 		assert.Positive(w.T, b.Map.Nodes["n2"].Active, b.Name)
 	}
@@ -189,7 +189,7 @@ func TestAnEphemeralBucketOnlyWaitsUntilItsCopiesAreProvedGone(t *testing.T) {
 		w.writeAll("cache")
 		require.Len(t, status.Buckets[0].Losses, 1)
 		assert.Len(t, status.Buckets[0].Losses[0].VBuckets, waiting.Map.Nodes["n2"].Active)
-		assert.Equal(t, 1, status.AutoFailover.Count)
+		assert.NotContains(t, fmt.Sprint(status.Incidents), "count is now 2", "the node only counts once")
 
 		w.StartAgain("n2")
 		w.awaitReturn()

@@ -95,8 +95,10 @@ func (w *unevenBuckets) refuse(node string, opcode mcbp.Opcode) *fault.Fault {
 }
 
 func (w *unevenBuckets) isWhole() bool {
-	auto := w.Cluster.AutoFailover()
-	return auto.Count == 0 && auto.Rebuild == nil && w.Cluster.CurrentRun() == nil
+	status, err := w.Cluster.Status(w.T.Context())
+	require.NoError(w.T, err)
+	auto := status.AutoFailover
+	return auto.Count == 0 && auto.Rebuild == nil && len(status.Returns) == 0 && w.Cluster.CurrentRun() == nil
 }
 
 func TestANodeThatReturnsWithItsDataEndsTheRebuild(t *testing.T) {

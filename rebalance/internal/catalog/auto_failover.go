@@ -44,12 +44,16 @@ func KeepAutoFailover(s store.Store) *Cached[CommandedAutoFailover] {
 //     after the backup have to be added back by hand.
 //   - Failbacks only swap an active with a replica that is in sync.
 //   - Stops and MembersChanged only make the manager wait for a limited time.
-//   - Count, Past and Crashes only limit or delay automatic actions.
+//   - Count, Releasable, Past and Crashes only limit or delay automatic actions.
 //   - Incidents only tells the manager which failovers were automatic, so that it can complete them
 //     with the usual checks.
 type Healing struct {
-	// Count is how many nodes were failed over since the last reset.
+	// Count is how many failovers count towards the limit max_nodes.
 	Count int `json:"count,omitempty"`
+	// Releasable names the nodes whose failovers stop counting once all buckets have their replicas
+	// again. A failover for a disk isn't listed, and nor is one that release 1.3 has made, because
+	// its cause is unknown.
+	Releasable []string `json:"releasable,omitempty"`
 	// Rebuild is nil unless replicas are still to be rebuilt.
 	Rebuild *PendingRebuild `json:"rebuild,omitempty"`
 	// RebuildCancelled keeps Reconcile from starting a rebuild that an operator has cancelled or
@@ -73,6 +77,9 @@ type Healing struct {
 	// Incidents are the most recent incidents, oldest first.
 	Incidents []cluster.Incident `json:"incidents,omitempty"`
 }
+
+// ResetCount sets the count of failovers to zero.
+func (h *Healing) ResetCount() { h.Count, h.Releasable = 0, nil }
 
 // PendingRebuild says when replicas are due to be rebuilt.
 type PendingRebuild struct {

@@ -22,6 +22,8 @@ type PendingReturn struct {
 	// Planned means that the node was failed over because of a planned shutdown, rather than a
 	// failure.
 	Planned bool `json:"planned,omitempty"`
+	// Released means that the failover no longer counts: see [Healing].Releasable.
+	Released bool `json:"released,omitempty"`
 	// The Without field lists the buckets that the node doesn't have to rejoin: those that it
 	// wasn't serving, those that its failover skipped, and those that it has already rejoined.
 	//

@@ -147,7 +147,8 @@ func (f *facts) confirms(a *attempt) error {
 	f.Unfinished = a.basis.Unfinished
 	for i, n := range f.Nodes {
 		if j := slices.IndexFunc(a.basis.Nodes, func(was node) bool { return was.Name == n.Name }); j >= 0 {
-			f.Nodes[i].Witnesses, f.Nodes[i].BadDisk = a.basis.Nodes[j].Witnesses, a.basis.Nodes[j].BadDisk
+			was := a.basis.Nodes[j]
+			f.Nodes[i].Witnesses, f.Nodes[i].BadDisk, f.Nodes[i].HadDiskErrors = was.Witnesses, was.BadDisk, was.HadDiskErrors
 		}
 	}
 	if f.Settings.Mode != cluster.AutoFailoverOn || len(lists.Exclude(a.nodes, lists.Union(f.names(node.isDown), f.Unfinished)...)) > 0 {

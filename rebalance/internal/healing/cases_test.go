@@ -183,7 +183,7 @@ func (fc *fakeCluster) happen(words []string) {
 	case "state":
 		fc.State = cluster.State(strings.Join(words[1:], " "))
 	case "reset":
-		fc.Count = 0
+		fc.ResetCount()
 	case "answer":
 		fc.answer = what
 	case "meanwhile":
@@ -344,6 +344,9 @@ func (fc *fakeCluster) waiting(d *cluster.AutoFailoverDecision) string {
 func (fc *fakeCluster) heal() {
 	f := fc.snapshot()
 	fc.memory.observe(f)
+	if f.mayReleaseCount() && len(fc.memory.running) == 0 {
+		releaseCount(&fc.Healing, f)
+	}
 	d := decide(f, fc.memory)
 	fc.returns = nil
 	for _, next := range d.returns {
@@ -359,6 +362,7 @@ func (fc *fakeCluster) heal() {
 	}
 	switch {
 	case d.step == nil:
+	case d.step.kind == diskStep: // test/failovers has the moves
 	case d.step.kind == rebuildStep:
 		fc.rebuild(d.step)
 	default:

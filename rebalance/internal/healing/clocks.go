@@ -27,9 +27,9 @@ func (p *process) checkClocks(c *actors.Context) {
 	})
 }
 
-// prepareClockHandover makes way for a [clockStep]. It also stores a [catalog.Failback] with the
-// node's actives, so that the node gets them back once its clock is right.
-func (s *Service) prepareClockHandover(ctx context.Context, next *step) error {
+// prepareEvacuation makes way for a [clockStep] or a [diskStep]. It also stores a
+// [catalog.Failback] with the node's actives, so that the node gets them back once it is healthy.
+func (s *Service) prepareEvacuation(ctx context.Context, next *step) error {
 	if next.basis.Run.Yields() {
 		if err := s.Orchestrator.Yield(ctx); err != nil {
 			return err

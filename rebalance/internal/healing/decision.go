@@ -21,6 +21,7 @@ import (
 var priorities = []func(*decision){
 	(*decision).offerHandover,
 	(*decision).offerClockHandover,
+	(*decision).offerDiskHandover,
 	forWanted((*decision).offerAddresses),
 	forWanted((*decision).offerFailover),
 	func(d *decision) { d.offerReturns(true) }, // the returns that restore missing replicas
@@ -102,6 +103,7 @@ const (
 	failbackStep kind = "failback"
 	handoverStep kind = "handover"
 	clockStep    kind = "handover because of a wrong clock"
+	diskStep     kind = "handover because of a bad disk"
 	persistStep  kind = "wait for the disks after a handover"
 	leaveStep    kind = "failover after a handover"
 
@@ -121,8 +123,12 @@ const (
 // other steps need a call of [Service.Reconcile]. They are carried out like an operator's commands,
 // with all the same checks, and never with an option that accepts data loss.
 func (k kind) isAutomatic() bool {
-	return k == returnStep || k == rebuildStep || k == failbackStep || k == clockStep || k.isForStop()
+	return k == returnStep || k == rebuildStep || k == failbackStep || k.evacuates() || k.isForStop()
 }
+
+// evacuates reports whether steps of this kind move the actives off a node that has a fault, and
+// hasn't asked to stop.
+func (k kind) evacuates() bool { return k == clockStep || k == diskStep }
 
 // isForStop reports whether steps of this kind prepare a node for a planned stop of its engine.
 func (k kind) isForStop() bool { return k == handoverStep || k == persistStep || k == leaveStep }
@@ -195,7 +201,7 @@ func (f *facts) forbids(s *step) error {
 		return errors.New("a maintenance window is open")
 	case !s.kind.isAutomatic():
 		return nil
-	case f.Retry != "" && !s.kind.isForStop() && s.kind != clockStep: // a handover cancels the retry
+	case f.Retry != "" && !s.kind.isForStop() && !s.kind.evacuates(): // a handover cancels the retry
 		return errors.New("a rebalance is waiting for its retry")
 	}
 	return f.Held

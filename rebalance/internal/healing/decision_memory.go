@@ -303,6 +303,8 @@ func (m *memory) observe(f *facts) (crashed []string) {
 			return !isSameReturn(of.id)
 		case of.kind == clockStep:
 			return f.member(of.id).WrongClock == 0
+		case of.kind == diskStep:
+			return !f.member(of.id).BadDisk
 		case of.kind == failbackStep:
 			return len(f.Failbacks) == 0
 		case of.kind == rebuildStep && f.Rebuild != nil:

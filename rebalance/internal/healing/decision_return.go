@@ -180,11 +180,12 @@ func (f *facts) returnOrder(nodes, buckets []string) rebalancer.Order {
 // has nothing left to move back.
 //
 // A stopping node's failback is recorded before its actives move away, so having nothing to move
-// back doesn't yet make it obsolete. The same goes for a node whose clock is wrong.
+// back doesn't yet make it obsolete. The same goes for a node whose clock is wrong, or whose disk
+// is bad.
 func (f *facts) isObsolete(p catalog.Failback) bool {
-	docs := named(f.Buckets, []string{p.Bucket})
+	docs, n := named(f.Buckets, []string{p.Bucket}), f.member(p.Node)
 	return !addsBack(f.Settings) || slices.Contains(f.Leaving.Nodes, p.Node) || len(docs) == 0 ||
-		(!f.member(p.Node).isStopping() && f.member(p.Node).WrongClock == 0 && !mayOwe(docs[0], p))
+		(!n.isStopping() && n.WrongClock == 0 && !n.BadDisk && !mayOwe(docs[0], p))
 }
 
 // mayOwe reports whether a [catalog.Failback] may still have actives to move back.

@@ -61,7 +61,7 @@ func (f *facts) hasTurn(name string, last *decision) bool {
 // handoverRefusal returns why a stopping node's vbuckets can't be moved away at all, or nil. These
 // reasons are unlikely to go away soon, so the node isn't kept waiting.
 func (f *facts) handoverRefusal(n node) error {
-	isKnownNotUp := !n.up() && !n.isUnchecked()
+	isKnownNotUp := !n.up() && !n.isUnchecked() && !n.servesWithBadDisk()
 	switch {
 	case !handsOver(f.Settings):
 		return errors.New("handovers are off: they need automatic failover with hand_over and add_back_after")

@@ -19,7 +19,8 @@ type disks struct {
 
 type span struct{ from, until time.Time }
 
-// observe records the disk failures in the snapshot f, and sets BadDisk on the nodes in f.
+// observe records the disk failures in the snapshot f, and sets BadDisk and HadDiskErrors on the
+// nodes in f.
 func (d *disks) observe(f *facts) {
 	if f.Settings.DiskPeriod == cluster.Never {
 		return
@@ -29,7 +30,7 @@ func (d *disks) observe(f *facts) {
 	for i, n := range f.Nodes {
 		spans := slices.DeleteFunc(d.failures[n.Name], func(s span) bool { return s.until.Before(start) })
 		if n.State != cluster.NodeUp { // its disk statistics are stale, but a restart of its agent repairs no disk
-			failures[n.Name] = spans
+			failures[n.Name], f.Nodes[i].HadDiskErrors = spans, len(spans) > 0
 			continue
 		}
 		switch last := len(spans) - 1; {
@@ -45,6 +46,7 @@ func (d *disks) observe(f *facts) {
 		}
 		hangs := n.DiskWaits >= period || n.Stalled >= period
 		failures[n.Name], f.Nodes[i].BadDisk = spans, failed.Seconds() >= failingShare*period.Seconds() || hangs
+		f.Nodes[i].HadDiskErrors = len(spans) > 0
 	}
 	d.seen, d.failures = f.At, failures
 }

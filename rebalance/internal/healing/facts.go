@@ -50,7 +50,7 @@ func (s *Service) gatherFacts(ctx context.Context, now time.Time, g *goal) (*fac
 		}
 	}
 	healthy := !slices.ContainsFunc(f.Nodes, func(n node) bool { return n.Problem != "" || !n.Connected || n.DiskFails || n.DiskWaits > 0 })
-	isWhole := healthy && len(automatic) == 0 && f.Rebuild == nil && len(f.Returns)+len(f.Failbacks) == 0
+	isWhole := healthy && len(automatic) == 0 && f.Rebuild == nil && len(f.Returns)+len(f.Failbacks)+len(f.Releasable) == 0
 	hasWrongClock := slices.ContainsFunc(f.Nodes, func(n node) bool { return n.WrongClock != 0 })
 	if g == nil && f.Marked == nil && !hasWrongClock && (isWhole || f.Settings.Mode == cluster.AutoFailoverOff) {
 		return f, nil

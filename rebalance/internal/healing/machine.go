@@ -59,6 +59,8 @@ type machine struct {
 	// is counted from zero.
 	cutOff bool
 	disks  disks
+	// evacuation lets the failover of a node with a bad disk wait while the node's actives move.
+	evacuation evacuation
 
 	// checking means that a check is running. A check asks the remaining copies whether a failover
 	// would be safe, and carries the failover out if the mode is "on". At most one check runs at a
@@ -84,6 +86,7 @@ func (m *machine) observe(f *facts) (check []string) {
 		*m = machine{began: f.At, checking: m.checking}
 	}
 	m.disks.observe(f)
+	m.evacuation.observe(f)
 	m.last = *f
 	if m.cutOff && !f.hasMajority() {
 		return nil
@@ -193,7 +196,7 @@ func (m *machine) deadline(name string) time.Time {
 	if m.last.Settings.AddBackAfter > 0 && isBackSoon {
 		after = max(after, restartTime)
 	}
-	return m.since[name].Add(after)
+	return latest(m.since[name].Add(after), m.evacuation.delaysUntil(n))
 }
 
 func (m *machine) isOverdue(name string) bool { return !m.last.At.Before(m.deadline(name)) }

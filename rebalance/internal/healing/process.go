@@ -240,6 +240,7 @@ func (p *process) heal(c *actors.Context, f *facts) *decision {
 		for _, order := range p.probes.findWitnesses(f) {
 			c.Go(func(ctx context.Context) any { return probed{order.probe, p.probe(ctx, order.node, order.agents)} })
 		}
+		f.Evacuating = p.memory.evacuating()
 		if nodes := p.machine.observe(f); nodes != nil {
 			p.begin(c, f, nodes)
 		} else if awaited := p.machine.awaitedNodes(); len(awaited) > 0 {
@@ -258,6 +259,9 @@ func (p *process) heal(c *actors.Context, f *facts) *decision {
 	if !f.Unsettled && slices.ContainsFunc(f.Failbacks, f.isObsolete) {
 		obsolete := slices.DeleteFunc(slices.Clone(f.Failbacks), func(p catalog.Failback) bool { return !f.isObsolete(p) })
 		p.record(c, func(h *catalog.Healing) { endFailbacks(h, obsolete) })
+	}
+	if f.mayReleaseCount() && len(p.memory.running) == 0 {
+		p.record(c, func(h *catalog.Healing) { releaseCount(h, f) })
 	}
 	d := decide(f, p.memory)
 	if why := d.rebuildWaitsFor(); why != "" && why != p.latestDecision().rebuildWaitsFor() {

@@ -85,7 +85,7 @@ func returnEnded(h *catalog.Healing, s *step, r *cluster.Report) {
 	}
 	text := "the rebalance was stopped, so the rest is left to the next one"
 	if r.Outcome == cluster.Complete {
-		h.Count = min(h.Count, len(h.Returns))
+		countReturn(h)
 		h.RebuildCancelled = false
 		text = fmt.Sprintf("rebalance %s has restored the placement%s. The count is now %d", r.ID, exceptInDoubt(r), h.Count)
 	}
@@ -132,10 +132,9 @@ func recordAddBack(doc *catalog.ClusterDocument, name string, healthySince, bega
 }
 
 // expectReturns records that the given nodes, which are being failed over, are to be added back
-// automatically. It also increases h.Count, the number of automatic failovers, by one for each node
-// that isn't counted yet.
+// automatically. It also counts their failovers.
 func expectReturns(h *catalog.Healing, nodes []string, p plan, f *facts) {
-	h.Count += len(lists.Exclude(nodes, lists.Union(f.FailedOver, f.addedBackNodes())...))
+	countFailover(h, nodes, f)
 	for _, name := range nodes {
 		if next := f.nextReturn(name, p); p.isHandover || slices.Contains(f.FailedOver, name) { // not a new failure of the node
 			h.SetReturn(next)
@@ -225,7 +224,7 @@ func rebalanceEnded(h *catalog.Healing, r *cluster.Report, replaced *catalog.Pen
 		h.RebuildCancelled = false
 	}
 	if r.Outcome == cluster.Complete && isWhole && h.Count > 0 {
-		h.Count = 0
+		h.ResetCount()
 		h.AddFailoverStep(r.Ended, "a rebalance is complete, which has reset the count")
 	}
 }

@@ -1,6 +1,7 @@
 package healing
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"slices"
@@ -109,6 +110,8 @@ type facts struct {
 	// checked, or changes to the field Healing are still being written to the store. While it is
 	// set, the manager starts no step on its own.
 	Unsettled bool
+	// Evacuating names the node whose actives a [diskStep] is moving away, if there is one.
+	Evacuating []string
 	// HalfIsEnough means that half of the nodes count as a majority, because etcd elects the leader
 	// and so breaks the tie.
 	HalfIsEnough bool
@@ -129,6 +132,8 @@ type node struct {
 	Witnesses []string
 	// BadDisk means that the node's disk has been failing for long enough to count as bad.
 	BadDisk bool
+	// HadDiskErrors means that the node's disk has failed at some time in the last DiskPeriod.
+	HadDiskErrors bool
 	// Loading means that the node is failed over and due to be added back, and that its engine is
 	// known to be still warming up a bucket.
 	Loading bool
@@ -188,8 +193,7 @@ func (f *facts) marked(name string) node {
 }
 
 // addedBackNodes returns the nodes that the manager has added back after a failover, but hasn't
-// finished moving vbuckets onto. Until it has, they still count towards the limit on automatic
-// failovers (max_nodes).
+// finished moving vbuckets onto.
 func (f *facts) addedBackNodes() []string {
 	return lists.Exclude(f.names(func(n node) bool { return f.Expects(n.Name) }), f.FailedOver...)
 }
@@ -250,7 +254,7 @@ func (f *facts) refusal(nodes []string) error {
 	if err := f.clusterRefusal(nodes); err != nil {
 		return err
 	}
-	return f.plan(nodes, nil).refusal()
+	return cmp.Or(f.plan(nodes, nil).refusal(), f.sharedDiskTrouble(nodes))
 }
 
 // clusterRefusal returns a cluster-wide reason not to fail over, such as a maintenance window, or
@@ -259,7 +263,7 @@ func (f *facts) refusal(nodes []string) error {
 // The nodes are only needed to check the limit on automatic failovers (max_nodes). Pass nil for a
 // planned stop, to which that limit doesn't apply.
 func (f *facts) clusterRefusal(nodes []string) error {
-	added := len(lists.Exclude(nodes, lists.Union(f.FailedOver, f.addedBackNodes())...))
+	added := len(f.uncounted(nodes))
 	switch {
 	case f.Maintenance:
 		return refuse(cluster.RefusedMaintenance, "a maintenance window is open")
@@ -270,7 +274,7 @@ func (f *facts) clusterRefusal(nodes []string) error {
 	case !f.hasMajority():
 		return refuse(cluster.RefusedNoMajority, "%d nodes are down and %d are up, so the manager may be cut off",
 			len(f.suspects()), f.countUp())
-	case added > 0 && f.Count > 0 && f.Count-len(f.rebootedNodes())+added > f.Settings.MaxNodes:
+	case added > 0 && f.Count > 0 && f.Count-len(f.unreleased(f.rebootedNodes()))+added > f.Settings.MaxNodes:
 		return refuse(cluster.RefusedMaxNodes, "the count of automatic failovers is %d, and %d more would exceed the limit of %d",
 			f.Count, added, f.Settings.MaxNodes)
 	case added > f.Settings.MaxNodes:

@@ -146,7 +146,7 @@ func (s *Service) Set(ctx context.Context, wanted cluster.AutoFailoverSettings) 
 func (s *Service) Reset(ctx context.Context) error {
 	return s.edit(ctx, func(h *catalog.Healing) {
 		if h.Count > 0 {
-			h.Count = 0
+			h.ResetCount()
 			h.AddFailoverStep(time.Now(), "the count was reset")
 		}
 	})

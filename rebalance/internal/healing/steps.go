@@ -28,8 +28,8 @@ func (s *Service) take(ctx context.Context, next *step) (run *orchestrator.Run, 
 		order, err = s.prepareRebuild(ctx, next)
 	case next.kind == handoverStep:
 		err = s.prepareHandover(ctx, next)
-	case next.kind == clockStep:
-		err = s.prepareClockHandover(ctx, next)
+	case next.kind.evacuates():
+		err = s.prepareEvacuation(ctx, next)
 	case next.kind == persistStep:
 		err = s.awaitDisks(ctx, next)
 	case next.kind == leaveStep:

@@ -195,6 +195,11 @@ func (in *Inspector) collectGauges(out chan<- prometheus.Metric) {
 			gauge(out, handedOverDesc, 1, r.Node)
 		}
 	}
+	for _, p := range in.Members.Latest().Healing.Returns {
+		if p.Released {
+			gauge(out, releasedDesc, 1, p.Node)
+		}
+	}
 }
 
 func collectOrchestrator(out chan<- prometheus.Metric, now orchestrator.View, inMaintenance bool) {
@@ -324,9 +329,11 @@ var (
 	waitingDesc = newDesc("shearpin_auto_failover_waiting",
 		"1 for each bucket whose automatic failover is refused for a reason of its own.", "bucket")
 	countDesc = newDesc("shearpin_auto_failover_count",
-		"Nodes that were failed over automatically since the count was reset. It is missing unless the mode is on.")
+		"Automatic failovers that count towards max_nodes. It is missing unless the mode is on.")
 	leftDesc = newDesc("shearpin_auto_failover_left",
 		"Nodes that may still be failed over automatically. It is missing unless the mode is on.")
+	releasedDesc = newDesc("shearpin_auto_failover_released",
+		"1 for each node that is still out after an automatic failover that no longer counts.", "node")
 	handedOverDesc = newDesc("shearpin_node_handed_over",
 		"1 for each node that is out for a clean stop, until it is back or overdue.", "node")
 	rebuildDesc = newDesc("shearpin_rebuild_start_time_seconds",

@@ -174,15 +174,17 @@ func (c *chaos) script() {
 			continue
 		}
 		var err error
+		isWhole := status.AutoFailover.Count == 0
 		for _, m := range status.Members {
 			if m.Membership == rebalance.FailedOver {
+				isWhole = false
 				err = cmp.Or(err, c.manager.AddBack(c.t.Context(), m.Name, rebalance.DiscardDiverged()))
 			}
 		}
-		if err == nil && status.AutoFailover.Count > 0 {
+		if err == nil && !isWhole {
 			err = c.rebalance(c.t.Context())
 		}
-		if err == nil && status.AutoFailover.Count == 0 && c.takesDurableWrites() {
+		if err == nil && isWhole && c.takesDurableWrites() {
 			c.mu.Lock()
 			defer c.mu.Unlock()
 			c.failedOver = nil

@@ -169,7 +169,7 @@ func TestPartitionedNodeIsAddedBack(t *testing.T) {
 					}
 					c.close()
 				}
-				w.await("the return", time.Second, func() bool { return w.status().AutoFailover.Count == 0 })
+				w.await("the return", time.Second, func() bool { return w.status().Returns == nil })
 				assert.Equal(t, before, w.chains(), "the spare n3 gets nothing")
 				assert.Len(t, w.status().Saved, len(w.buckets))
 				assert.Empty(t, w.status().Incidents[0].ToDo)

@@ -73,14 +73,14 @@ func (d *Demo) killNode(ctx context.Context, seen *observations, mp *multiProces
 	if err := sweeps.Wait(); err != nil {
 		return err
 	}
-	if _, err := awaitHealing(ctx, mp, func(auto *rebalance.AutoFailover) bool { return auto.Rebuild == nil }); err != nil {
+	if _, err := awaitHealing(ctx, mp, func(s rebalance.Status) bool { return s.AutoFailover.Rebuild == nil }); err != nil {
 		return err
 	}
 	d.step("the replicas have been rebuilt; starting the engine of %s again", h.Node)
 	if err := mp.processes.StartEngine(ctx, victim); err != nil {
 		return err
 	}
-	story, err := awaitHealing(ctx, mp, func(auto *rebalance.AutoFailover) bool { return auto.Count == 0 })
+	story, err := awaitHealing(ctx, mp, func(s rebalance.Status) bool { return len(s.Returns) == 0 })
 	if err != nil {
 		return err
 	}
@@ -113,15 +113,15 @@ func (h *Healing) count(all, lost []workload.Entry, killed time.Time) {
 	h.PlainWrites, h.PlainLost = len(all)-h.DurableWrites, len(lost)-h.DurableLost
 }
 
-// awaitHealing polls the manager's status until the state of automatic failover satisfies the given
-// predicate. It returns the incident, which is the manager's timeline of the failover so far.
-func awaitHealing(ctx context.Context, mp *multiProcess, reached func(*rebalance.AutoFailover) bool) (cluster.Incident, error) {
+// awaitHealing polls the manager's status until it satisfies the given predicate.
+// It returns the incident, which is the manager's timeline of the failover so far.
+func awaitHealing(ctx context.Context, mp *multiProcess, reached func(rebalance.Status) bool) (cluster.Incident, error) {
 	for {
 		status, err := mp.client.Status(ctx)
 		if err != nil {
 			return cluster.Incident{}, err
 		}
-		if len(status.Incidents) > 0 && reached(status.AutoFailover) {
+		if len(status.Incidents) > 0 && reached(status.Status) {
 			return status.Incidents[0], nil
 		}
 		if !timing.Sleep(ctx, repairInterval) {

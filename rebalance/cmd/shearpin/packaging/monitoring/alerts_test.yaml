@@ -396,7 +396,8 @@ tests:
               description: The label key names the chain, and shearpin status the certificate, which may be an issuer. Replace it.
               runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/reference.md#changes
   - input_series:
-      - {series: 'shearpin_auto_failover_count', values: 0x30 1x60}
+      - {series: 'shearpin_auto_failover_count', values: 0x30 1x10 0x49}
+      - {series: 'shearpin_auto_failover_released{node="n1"}', values: _x42 1x48}
     alert_rule_test:
       - {alertname: ShearpinFailedOverAutomatically, eval_time: 12m}
       - {alertname: ShearpinFailedOverAutomatically, eval_time: 29m}

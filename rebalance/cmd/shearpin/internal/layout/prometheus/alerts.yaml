@@ -43,7 +43,9 @@ groups:
           description: Add it back or remove it. Until the next rebalance, replicas are missing.
           runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/operations.md#after-a-failover
       - alert: ShearpinFailedOverAutomatically
-        expr: shearpin_auto_failover_count > 0 unless shearpin_auto_failover_count <= sum without (node) (shearpin_node_handed_over)
+        expr: |
+          shearpin_auto_failover_count > 0 unless shearpin_auto_failover_count <= sum without (node) (shearpin_node_handed_over)
+          or sum without (node) (shearpin_auto_failover_released)
         labels: {severity: warning}
         annotations:
           summary: A node was failed over automatically
