@@ -171,15 +171,20 @@ func (c *engineCommand) handOver(file *config.Agent, s streams) int {
 	defer done()
 	ctx, cancel := context.WithTimeoutCause(ctx, timeout, fmt.Errorf("timed out after %v", timeout))
 	defer cancel()
-	if err := call.Ask(ctx, handover.Folder(file.Resolve(file.Daemon.Folder))); err != nil {
+	folder := handover.Folder(file.Resolve(file.Daemon.Folder))
+	if err := call.Ask(ctx, folder); err != nil {
 		return fail(withDiskAdvice(err, file.Node), exitFailed, s)
 	}
 	fmt.Fprintln(s.out, "the node has handed over, and its engine may stop")
+	if call.BySystemd && folder.CannotFlush() {
+		fmt.Fprintln(s.out, "killing the engine, because it can't write to its disk and no bucket needs it any more")
+		return finish(daemon.Kill(string(folder), os.Getenv("MAINPID")), s)
+	}
 	return exitComplete
 }
 
-// withDiskAdvice takes the error of a failed handover. If the cause is that the engine's disk is
-// full, it adds advice on how to proceed.
+// withDiskAdvice takes the error of a failed handover. If the cause is that the engine's disk has
+// no room for the request or its answer, it adds advice on how to proceed.
 func withDiskAdvice(err error, node string) error {
 	if handover.IsDiskFull(err) {
 		return fmt.Errorf("%w\n%v\n%v\n%v", err, advice.FullDiskHandover(node), advice.FullDiskReboot(), advice.FullDiskReturn(node))

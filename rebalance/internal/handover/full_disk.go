@@ -1,28 +1,32 @@
 package handover
 
-// A process asks for [Permission] to stop the engine by writing a file, and the agent answers in
-// another file. On a full disk, a process that runs as root may be able to ask, while the agent
-// can't answer. The leader would fail the node over in preparation, but the process would never
-// learn that it may stop the engine. There are two precautions:
+// A request and its answers are files in the engine's folder, and a full disk is a common reason
+// for a reboot. So the agent creates both files in advance, and whoever finds no room for a new
+// file overwrites the existing one in place, which needs no new block.
 //
-//   - The process doesn't ask while the disk is full for users other than root.
-//   - If the disk fills up later, or the agent has reached a quota, the agent overwrites the
-//     existing answer file in place, which needs no new block.
+// That doesn't work if the disk was full before the agent could create the files, or on a file
+// system that copies on write. A process that runs as root may then be able to ask, while the agent
+// can't answer. The leader would fail the node over, but the process would never learn that it may
+// stop the engine. So it doesn't ask for [Permission] on a full disk without an answer file.
 
 import (
 	"bytes"
 	"errors"
 	"fmt"
 	"os"
-	"path/filepath"
 	"syscall"
 
 	"github.com/shearpin/shearpin/rebalance/internal/util/hoststat"
 )
 
-// minFree is the space, in bytes, below which a disk counts as full. A few blocks may stay free on
-// a disk that refuses every write.
-const minFree = 64 << 10
+const (
+	// minFree is the space, in bytes, below which a disk counts as full. A few blocks may stay free
+	// on a disk that refuses every write.
+	minFree = 64 << 10
+	// reservedSize is the size of a file that is created in advance. Some file systems give a much
+	// smaller file no block of its own.
+	reservedSize = 2 << 10
+)
 
 var errDiskFull = fmt.Errorf("the engine's disk is full: %w", syscall.ENOSPC)
 
@@ -39,31 +43,42 @@ func (f Folder) isFull() bool {
 
 func (*memory) isFull() bool { return false }
 
-// overwrite replaces the content of an existing JSON file in place. It first fills the file with
-// spaces, which JSON ignores. Otherwise a concurrent reader could see the start of the new content
-// followed by the rest of the old, and take that mixture for a valid message.
-func (f Folder) overwrite(name string, content []byte) error {
-	file, err := os.OpenFile(filepath.Join(string(f), name), os.O_WRONLY, 0)
+// CannotFlush reports whether the engine would hang in a clean stop, because it can't write to its
+// disk. Call it after a successful [Call.Ask], whose answer has the leader's view of that disk.
+func (f Folder) CannotFlush() bool { return f.isFull() || get[delivery](f, AnswerFile).CannotFlush }
+
+// writeTo opens a file for writing with further flags, and writes to it. The caller may be root, so
+// it follows no link out of the folder.
+func (f Folder) writeTo(name string, flags int, content []byte) error {
+	root, err := os.OpenRoot(string(f))
 	if err != nil {
 		return err
 	}
-	_, err = file.WriteAt(bytes.Repeat([]byte(" "), len(f.read(name))), 0)
-	if err == nil {
-		_, err = file.WriteAt(content, 0)
+	defer root.Close() //nolint:errcheck // it was only searched
+	file, err := root.OpenFile(name, os.O_WRONLY|flags, 0o644)
+	if err != nil {
+		return err
 	}
+	_, err = file.Write(content)
 	return errors.Join(err, file.Close())
+}
+
+// overwrite replaces the content of an existing JSON file in place. It covers the rest of the old
+// content with spaces, which JSON ignores.
+func (f Folder) overwrite(name string, content []byte) error {
+	return f.writeTo(name, 0, append(bytes.Clone(content), spaces(len(f.read(name))-len(content))...))
 }
 
 func (m *memory) overwrite(name string, content []byte) error { return m.write(name, content) }
 
-// reserveAnswer creates [AnswerFile] in advance, so that it already has a disk block. If the disk
-// fills up, the leader's answer can still be delivered by overwriting that block.
-func (r *Relay) reserveAnswer() {
-	if len(r.read(AnswerFile)) > 0 || !r.delivering.TryLock() {
-		return
-	}
-	defer r.delivering.Unlock()
-	if len(r.read(AnswerFile)) == 0 {
-		_ = put(r, AnswerFile, delivery{}) // the next report tries again
+// reserve gives a file a disk block if it has none. It appends spaces, which can't damage a message
+// that another process writes at the same time.
+func (f Folder) reserve(name string) {
+	if len(f.read(name)) == 0 {
+		_ = f.writeTo(name, os.O_CREATE|os.O_APPEND, spaces(reservedSize)) // the next report tries again
 	}
 }
+
+func (*memory) reserve(string) {}
+
+func spaces(count int) []byte { return bytes.Repeat([]byte(" "), max(count, 0)) }

@@ -2,6 +2,8 @@ package handover
 
 import (
 	"context"
+	"os"
+	"path/filepath"
 	"strings"
 	"sync/atomic"
 	"syscall"
@@ -29,6 +31,12 @@ func (d *disk) write(name string, content []byte) error {
 	return d.Folder.write(name, content)
 }
 
+func (d *disk) reserve(name string) {
+	if !d.refuses.Load() {
+		d.Folder.reserve(name)
+	}
+}
+
 func (d *disk) isFull() bool { return d.looksFull.Load() }
 
 // withDisk gives a test the views of a caller and of its agent.
@@ -47,7 +55,7 @@ func askAs(ctx context.Context, kind Kind, box Mailbox) <-chan error {
 	return result
 }
 
-func TestRootAsksForNoPermissionWhileTheDiskIsFullForTheAgent(t *testing.T) {
+func TestRootAsksForNoPermissionIfTheAgentCouldNotAnswer(t *testing.T) {
 	withDisk(t, func(t *testing.T, root, _ *disk, r *Relay) {
 		root.looksFull.Store(true)
 		assert.True(t, IsDiskFull(<-askAs(t.Context(), Permission, root)))
@@ -86,5 +94,36 @@ func TestPermissionArrivesAlthoughTheDiskHasFilledUp(t *testing.T) {
 		require.NoError(t, r.Deliver(answer))
 		assert.NoError(t, <-result)
 		assert.False(t, r.Mark().Deadline.After(time.Now()), "the request has ended")
+	})
+}
+
+// A patching tool asks first, and then the engine's service asks again.
+func TestAHandoverNeedsNoRoomOnTheDisk(t *testing.T) {
+	withDisk(t, func(t *testing.T, caller, agent *disk, r *Relay) {
+		require.Zero(t, r.Mark())
+		caller.looksFull.Store(true)
+		caller.refuses.Store(true)
+		agent.refuses.Store(true)
+		for _, kind := range []Kind{Permission, Certain} {
+			result := askAs(t.Context(), kind, caller)
+			require.NotZero(t, r.Mark().ID)
+			require.Equal(t, kind, r.Mark().Kind)
+			require.NoError(t, r.Deliver(Answer{ID: r.Mark().ID, Kind: kind, Final: true, CannotFlush: kind == Certain}))
+			require.NoError(t, <-result)
+			assert.Equal(t, kind == Certain, caller.CannotFlush())
+		}
+	})
+}
+
+func TestAFullDiskMakesNobodyWriteOutsideTheFolder(t *testing.T) {
+	withDisk(t, func(t *testing.T, caller, _ *disk, _ *Relay) {
+		outside := filepath.Join(t.TempDir(), "outside")
+		require.NoError(t, os.WriteFile(outside, nil, 0o600))
+		require.NoError(t, os.Symlink(outside, filepath.Join(string(caller.Folder), RequestFile)))
+		caller.refuses.Store(true)
+		assert.True(t, IsDiskFull(<-askAs(t.Context(), Certain, caller)))
+		content, err := os.ReadFile(outside)
+		require.NoError(t, err)
+		assert.Empty(t, content)
 	})
 }

@@ -44,6 +44,9 @@ type Answer struct {
 	// Problem is only set in a final answer. It says why the node hasn't left all its buckets, or
 	// why the cluster can't spare the machine now.
 	Problem string `json:"problem,omitempty"`
+	// CannotFlush is only set in a final answer. It means that the engine is unable to write to its
+	// disk, and so would hang in a clean stop.
+	CannotFlush bool `json:"cannot_flush,omitempty"`
 	// Queued says what the handover is waiting for.
 	Queued string `json:"queued,omitempty"`
 	// Kind repeats the [Kind] of the request to stop, to confirm that the leader has understood it.
@@ -90,7 +93,7 @@ func (c Call) Ask(ctx context.Context, box Mailbox) error {
 	}
 	w := waiter{Call: c, box: box}
 	if c.Kind == Permission {
-		if box.isFull() && !get[delivery](box, AnswerFile).Removed {
+		if box.isFull() && len(box.read(AnswerFile)) == 0 {
 			return fmt.Errorf("the handover can't be requested: %w", errDiskFull)
 		}
 		if unlock := box.lock(ctx); unlock != nil {

@@ -24,6 +24,7 @@ type Mailbox interface {
 	read(name string) []byte
 	write(name string, content []byte) error
 	overwrite(name string, content []byte) error
+	reserve(name string)
 	isFull() bool
 	lock(ctx context.Context) (unlock func())
 	hasNoCaller() bool
@@ -44,10 +45,16 @@ func put(box Mailbox, name string, message any) error {
 		return err
 	}
 	err = box.write(name, content)
-	if name == AnswerFile && IsDiskFull(err) && box.overwrite(name, content) == nil {
-		return nil
+	if !IsDiskFull(err) {
+		return err
 	}
-	return err
+	// Blank an answer first. Otherwise a concurrent reader could see the start of the new answer
+	// followed by the rest of the old, and take that mixture for permission. A blank request would
+	// instead tell the leader that the stop has been called off.
+	if (name == AnswerFile && box.overwrite(name, nil) != nil) || box.overwrite(name, content) != nil {
+		return err
+	}
+	return nil
 }
 
 // Folder is a [Mailbox] that consists of files in an engine's folder. Files are used because
@@ -70,10 +77,12 @@ func (f Folder) read(name string) []byte {
 	return content
 }
 
-// write replaces a file. The file is readable by everyone who may enter the folder, because the
-// caller may be a hook that runs as root, and the agent still has to read its request.
+// write replaces a file. The caller may be a hook that runs as root. The file is therefore readable
+// by everyone who may enter the folder, so that the agent can read the request. It also gets the
+// folder's owner, so that the engine's service can overwrite it on a full disk.
 func (f Folder) write(name string, content []byte) error {
-	return atomicfile.Replace(filepath.Join(string(f), name), content, 0o644, atomicfile.NoSync, atomicfile.IgnoreUmask)
+	return atomicfile.Replace(filepath.Join(string(f), name), content, 0o644,
+		atomicfile.NoSync, atomicfile.IgnoreUmask, atomicfile.FolderOwner)
 }
 
 // Clear removes the request, if any. Call it before the engine starts.

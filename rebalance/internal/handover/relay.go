@@ -56,7 +56,8 @@ func (r *Relay) Mark() (none Stop) {
 	if r.readers.Add(1) > maxReaders {
 		return none
 	}
-	r.reserveAnswer()
+	r.reserve(RequestFile)
+	r.reserve(AnswerFile)
 	asked := pending(r)
 	asked.Deadline = r.abandoned.deadline(r, asked)
 	if asked.ID == "" || time.Since(asked.Deadline) > Expiry || asked.Deadline.UnixNano() <= r.connected.Load() {

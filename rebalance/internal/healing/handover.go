@@ -100,7 +100,7 @@ func (s *Service) answer(ctx context.Context, node string, a handover.Answer) er
 // outcome in the store. It only returns an error if the reply couldn't be delivered.
 func (s *Service) release(ctx context.Context, f *facts, r release) error {
 	log := s.Log.With("part", Name, "node", r.node.Name)
-	a := handover.Answer{ID: r.node.Machine.Stop.ID, Kind: r.node.Machine.Stop.Kind, Final: true}
+	a := handover.Answer{ID: r.node.Machine.Stop.ID, Kind: r.node.Machine.Stop.Kind, Final: true, CannotFlush: r.node.cannotFlush()}
 	if r.problem != nil {
 		a.Problem = r.problem.Error()
 	}
@@ -192,7 +192,8 @@ func (s *Service) prepareHandover(ctx context.Context, next *step) error {
 
 // awaitDisks waits until a stopping node can leave its buckets without endangering durable writes.
 // For a [persistStep], it also waits until the copies on all other nodes have persisted every
-// acknowledged write. It gives up shortly before the node's deadline for stopping.
+// acknowledged write. It does the same if the node can't flush, because its engine will then be
+// killed. It gives up shortly before the node's deadline for stopping.
 //
 // The buckets are awaited in parallel, so that their disk writes overlap.
 func (s *Service) awaitDisks(ctx context.Context, next *step) error {
@@ -206,7 +207,7 @@ func (s *Service) awaitDisks(ctx context.Context, next *step) error {
 		if willLeave {
 			waits.Go(func() error { return s.Janitor.AwaitInherited(ctx, doc, next.nodes) })
 		}
-		if next.kind == persistStep {
+		if next.kind == persistStep || f.member(name).cannotFlush() {
 			waits.Go(func() error { return s.Janitor.AwaitPersisted(ctx, doc, name) })
 		}
 	}

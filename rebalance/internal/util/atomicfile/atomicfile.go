@@ -24,6 +24,8 @@ const (
 	// NoSync doesn't wait for the disk. Readers still see the old content or the new, but a power
 	// cut may leave an empty file.
 	NoSync
+	// FolderOwner gives the file to the owner of its directory, if the caller is permitted to.
+	FolderOwner
 )
 
 // scratchMark separates a file's name from the random suffix of its temporary file. The suffix is
@@ -48,6 +50,9 @@ func Replace(path string, content []byte, mode fs.FileMode, options ...Option) e
 	_, err = file.Write(content)
 	if err == nil && slices.Contains(options, IgnoreUmask) {
 		err = file.Chmod(mode)
+	}
+	if slices.Contains(options, FolderOwner) {
+		giveToFolderOwner(file)
 	}
 	if err == nil && sync {
 		err = syncFile(file)
