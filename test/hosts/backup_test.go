@@ -18,7 +18,7 @@ func TestTheNightlyBackupCanBeRestored(t *testing.T) {
 	d := newDeployment(t, 1)
 	h := d.hosts[0]
 	h.install()
-	d.run(strings.Replace(initCommands(t), " --host n1=10.0.0.2 --host n2=10.0.0.3", "", 1))
+	d.run(oneHostInit(t))
 	h.shearpin("buckets create my-stock --vbuckets 8 --replicas 0") // systemd gives a dash in an instance name a meaning of its own
 	h.run(strings.Replace(block(t, "backup.md", "shearpin-backup@"), "orders", "my-stock", 1))
 	assert.Contains(t, h.run("systemctl list-timers"), "shearpin-backup@my-stock.service")

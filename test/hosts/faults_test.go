@@ -30,6 +30,7 @@ func TestTheTutorialClusterSurvivesFaults(t *testing.T) {
 	}{
 		{"a standby links to the leader", false, (*tutorial).standby},
 		{"SDKs describe the buckets", false, (*tutorial).buckets},
+		{"an agent and a manager hang", false, (*tutorial).hungServices},
 		{"an engine keeps exiting", false, (*tutorial).exitingEngine},
 		{"the engine's settings have mistakes", true, (*tutorial).settings},
 		{"an application uses up the connections", true, (*tutorial).connections},
@@ -159,6 +160,17 @@ func (h *host) configure(settings string) {
 		systemctl reload shearpin-agent`)
 }
 
+func (c *tutorial) hungServices() {
+	h := c.hosts[1]
+	h.run("systemctl kill --signal STOP shearpin shearpin-agent")
+	c.eventually(func(t *assert.CollectT) {
+		for _, unit := range []string{"shearpin", "shearpin-agent"} {
+			assert.Contains(t, h.run("journalctl --unit "+unit), "Watchdog timeout")
+		}
+	})
+	c.run("shearpin wait --managers")
+}
+
 func (c *tutorial) settings() {
 	h := c.hosts[1]
 	h.configure(`{"max_connections": "70000"}`)
@@ -196,6 +208,7 @@ func (c *tutorial) connections() {
 	c.awaitStatus("of at most 50 user connections")
 	c.write(documents)
 	h.configure(`{"max_connections": 65000, "system_connections": 5000}`)
+	c.awaitStatus("max_connections 60000 instead of 65000; restart the engine")
 }
 
 func (c *tutorial) reboot() {

@@ -54,7 +54,7 @@ func TestAMachineJoinsAClusterWithOneManager(t *testing.T) {
 func TestUserCannotBeAddedWithAgentLoginName(t *testing.T) {
 	d := newDeployment(t, 1)
 	d.hosts[0].install()
-	write, start, _ := strings.Cut(strings.Replace(initCommands(t), " --host n1=10.0.0.2 --host n2=10.0.0.3", "", 1), "\n")
+	write, start, _ := strings.Cut(oneHostInit(t), "\n")
 	d.run(write + `; sed -i s/@ns_server/agents/ cluster/n0/agent.yaml; sed -i /^credentials:/d cluster/n0/cluster.yaml; ` + start)
 	output, err := d.hosts[0].try("cd /etc/shearpin; shearpin users add agents --role data_reader:orders")
 	require.Error(t, err)

@@ -91,6 +91,7 @@ func newReleased(t *testing.T) *busyCluster {
 		}
 	}
 	write, start := smallInit(t, "--host n2=10.0.0.3")
+	write = strings.Replace(write, oneReplica, "", 1) // it is the default of all earlier releases, and the oldest lack the flag
 	d.run("PATH=$PWD/release/usr/bin:$PATH; " + write + "\n" + start)
 	return startWriting(d)
 }

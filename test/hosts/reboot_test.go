@@ -56,6 +56,16 @@ func (a *application) hasStarted(t *assert.CollectT) {
 	assert.NotEmpty(t, a.requests)
 }
 
+// count returns how many requests of an application that has stopped had an outcome.
+func (a *application) count(kind, outcome string) (n int) {
+	for _, r := range a.requests {
+		if r.kind == kind && r.outcome == outcome {
+			n++
+		}
+	}
+	return n
+}
+
 func outcomeOf(_ any, err error) string {
 	switch {
 	case err == nil:
@@ -159,9 +169,12 @@ func (a *application) judge(t *testing.T, documents *gocb.Collection, replicas i
 
 // newIdle follows the tutorial with some replicas and few vbuckets, and writes a few documents.
 func newIdle(t *testing.T, replicas int) *busyCluster {
-	d := newDeployment(t, 3)
-	commands := strings.Replace(initCommands(t), " --bucket", fmt.Sprintf(" --replicas %d --vbuckets 64 --bucket", replicas), 1)
-	c := &busyCluster{tutorial: d.install(commands), test: t}
+	return newIdleFrom(t, strings.Replace(tutorialInit(t), " --bucket", fmt.Sprintf(" --replicas %d --vbuckets 64 --bucket", replicas), 1))
+}
+
+// newIdleFrom is newIdle with the given commands for init.
+func newIdleFrom(t *testing.T, commands string) *busyCluster {
+	c := &busyCluster{tutorial: newDeployment(t, 3).install(commands), test: t}
 	c.documents = c.connect()
 	c.write(c.documents)
 	c.run("shearpin wait --settled")
@@ -170,7 +183,7 @@ func newIdle(t *testing.T, replicas int) *busyCluster {
 
 // lastStop returns what the handover printed when the engine last stopped.
 func (h *host) lastStop() string {
-	return h.run("journalctl --unit shearpin-engine | grep -E 'Stopping |Stopped |shearpin: |handed over' | tac | sed /Stopping/q | tac")
+	return h.run("journalctl --unit shearpin-engine | grep -E 'Stopping |Stopped |shearpin: |handed over|killing the engine' | tac | sed /Stopping/q | tac")
 }
 
 const handedOver = "the node has handed over"
@@ -236,7 +249,7 @@ func TestAPatchingToolRebootsAllHostsInTurn(t *testing.T) {
 	page, err := os.ReadFile("../../docs/runbooks.md")
 	require.NoError(t, err)
 	require.Contains(t, string(page), patchingLine)
-	c := newIdle(t, 1)
+	c := newIdleFrom(t, tutorialInit(t))
 	a := c.startGocb()
 	for _, h := range c.hosts {
 		h.patch(patchingLine)
@@ -248,10 +261,14 @@ func TestAPatchingToolRebootsAllHostsInTurn(t *testing.T) {
 	a.stop()
 	for _, h := range c.hosts {
 		assert.Contains(t, h.lastStop(), handedOver)
+		assert.Equal(t, []string{"1min", "1min"}, strings.Fields(h.run("systemctl show --value -p WatchdogUSec shearpin shearpin-agent")))
+		assert.NotContains(t, h.run("journalctl --unit shearpin --unit shearpin-agent"), "Watchdog timeout")
 	}
 	assert.NotContains(t, c.run("shearpin reports"), "incomplete handover")
 	c.requireNoLoss()
-	a.judge(t, c.documents, 1)
+	a.judge(t, c.documents, 2)
+	unclear := a.count("durable", ambiguous)
+	assert.LessOrEqual(t, 500*unclear, unclear+a.count("durable", succeeded), "more than one durable write in 500 is ambiguous")
 }
 
 func TestPatchingStopsUntilAHostThatStaysOffIsReplaced(t *testing.T) {
@@ -291,46 +308,40 @@ func TestPatchingStopsUntilAHostThatStaysOffIsReplaced(t *testing.T) {
 	a.judge(t, c.documents, 2)
 }
 
-// The reboot also takes the small disk away, so the node returns with older files.
-func TestTheAdviceForAFullDiskLeadsThroughAReboot(t *testing.T) {
-	page, err := os.ReadFile("../../docs/runbooks.md")
-	require.NoError(t, err)
-	c := newIdle(t, 1)
-	full := c.hosts[1]
+// Each reboot also takes the small disk away, so the node returns with older files.
+func TestARebootWithAFullDiskFailsNoRequest(t *testing.T) {
+	c := newIdleFrom(t, tutorialInit(t))
+	for i, line := range []string{"reboot", patchingLine} {
+		c.step(line, func(*deployment) { c.rebootWithFullDisk(c.hosts[i+1], line) })
+	}
+}
+
+func (c *busyCluster) rebootWithFullDisk(full *host, line string) {
 	full.shrinkDisk()
+	c.run("shearpin wait --settled")
+	a := c.startGocb()
 	full.fill(filler)
 	const unsaved = 30
 	binary := &gocb.UpsertOptions{Transcoder: gocb.NewRawBinaryTranscoder()}
 	for i := range unsaved { // an engine only notices a full disk when it has to write
-		_, err := c.documents.Upsert(fmt.Sprint("unsaved", i), incompressible(10_000), binary)
-		require.NoError(t, err)
+		_, err := c.documents.Upsert(fmt.Sprint("unsaved", full.node(), i), incompressible(10_000), binary)
+		require.NoError(c.t, err)
 	}
 	c.awaitStatus("Make room on " + full.node())
 
-	output, err := full.try(patchingLine)
-	require.Error(t, err, output)
-	var commands []string
-	for line := range strings.Lines(output) {
-		if _, command, found := strings.Cut(strings.TrimSpace(line), ":  "); found {
-			commands = append(commands, command)
-			require.Contains(t, string(page), strings.ReplaceAll(command, full.node(), "NODE"))
-		}
-	}
-	require.Len(t, commands, 3, output)
-	assert.NotContains(t, output, "no manager has answered")
-	assert.NotContains(t, c.run("shearpin nodes"), "failed over")
-	assert.Contains(t, c.run("shearpin buckets map orders"), full.node())
-	c.run(commands[0])
 	began := time.Now()
-	full.patch(commands[1])
+	full.patch(line)
 	full.awaitLogin()
-	t.Logf("the reboot took %v", time.Since(began).Round(time.Second))
-	c.run(commands[2])
+	c.t.Logf("the reboot took %v", time.Since(began).Round(time.Second))
+	assert.Contains(c.t, full.lastStop(), handedOver)
+	assert.Contains(c.t, full.lastStop(), "killing the engine")
 	c.run("shearpin wait --settled")
+	a.stop()
+	a.judge(c.t, c.documents, 2)
 	c.write(c.documents)
 	for i := range unsaved {
-		_, err := c.documents.Get(fmt.Sprint("unsaved", i), nil)
-		require.NoError(t, err)
+		_, err := c.documents.Get(fmt.Sprint("unsaved", full.node(), i), nil)
+		require.NoError(c.t, err)
 	}
 }
 

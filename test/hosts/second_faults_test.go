@@ -27,17 +27,17 @@ func TestTwoFaultsAtOnce(t *testing.T) {
 		run          func()
 	}
 	steps := []step{
-		{"a joining node is cut off and others restart", "--vbuckets 16", p.joiningNodeIsLost},
-		{"a spare and a node with data are cut off", "--vbuckets 16", p.spareIsLost},
-		{"a host stays off after a power failure", "--vbuckets 16", p.powerFailure},
+		{"a joining node is cut off and others restart", "--vbuckets 16 --replicas 1", p.joiningNodeIsLost},
+		{"a spare and a node with data are cut off", "--vbuckets 16 --replicas 1", p.spareIsLost},
+		{"a host stays off after a power failure", "--vbuckets 16 --replicas 1", p.powerFailure},
 		{"an active is lost while replication into the third copy hangs", "--vbuckets 16 --replicas 2", p.thirdCopyHangs},
 		{"replicas apply maxTTL by their own clocks", "--vbuckets 16 --replicas 2", p.expiriesDiffer},
-		{"a node is failed over for its full disk", "--vbuckets 16", p.fullDisk},
-		{"one node is killed as another is cut off", "--vbuckets 2", p.killedAndCutOff},
+		{"a node is failed over for its full disk", "--vbuckets 16 --replicas 1", p.fullDisk},
+		{"one node is killed as another is cut off", "--vbuckets 2 --replicas 1", p.killedAndCutOff},
 	}
 	if *engine != "" { // the embedded node doesn't have the bug
 		steps = slices.Insert(steps, 2, step{
-			"engines block a vbucket during a rebuild", "--vbuckets 16 --eviction full_eviction --copy files", p.blockedRebuild,
+			"engines block a vbucket during a rebuild", "--vbuckets 16 --replicas 1 --eviction full_eviction --copy files", p.blockedRebuild,
 		})
 	}
 	for _, step := range steps {

@@ -14,10 +14,16 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// initCommands is tutorialInit with init's default number of replicas: some tests have too few
-// hosts for two, and faults are harder with one.
+// initCommands is tutorialInit with one replica, with which faults are harder.
 func initCommands(t *testing.T) string {
-	return strings.Replace(tutorialInit(t), " --replicas 2", "", 1)
+	return strings.Replace(tutorialInit(t), " > start.sh", oneReplica+" > start.sh", 1)
+}
+
+const oneReplica = " --replicas 1"
+
+// oneHostInit is tutorialInit for the first host alone.
+func oneHostInit(t *testing.T) string {
+	return strings.Replace(tutorialInit(t), " --host n1=10.0.0.2 --host n2=10.0.0.3", "", 1)
 }
 
 // tutorialInit returns the tutorial's commands that make the cluster.
@@ -117,6 +123,7 @@ func (c *tutorial) write(documents *gocb.Collection) {
 func TestTheTutorial(t *testing.T) {
 	c := newCloud(t, 3).install(tutorialInit(t))
 	c.write(c.connect())
+	require.Contains(t, c.run("shearpin buckets --json"), `"replicas":2,`)
 	output, err := c.try("ssh root@10.0.0.1 true")
 	require.Error(t, err)
 	require.Contains(t, output, "Permission denied")

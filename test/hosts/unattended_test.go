@@ -160,6 +160,7 @@ func (c *busyCluster) awaitAllBack() {
 		output, err = c.try("shearpin status")
 		require.NoError(t, err, output)
 		assert.Contains(t, output, "0 of 1 used", "the count is reset when a node has its share again")
+		assert.NotContains(t, c.run("shearpin status --json"), `"returns":`)
 	}, 4*timeout, 5*time.Second)
 }
 
