@@ -112,10 +112,7 @@ func (f *rollingFlags) roll(work deploy.Rolling, s streams) int {
 	}
 	anyLeader := waitCommand{managerFlags: managerFlags{Config: f.Folder}, Timeout: min(f.Timeout, time.Minute), Verbose: true}
 	status, exit := anyLeader.await(s)
-	if exit != exitComplete && anyLeader.hasTimedOut && work.Package != "" {
-		work.StoreTooNew = f.runPlan(deploy.For(cluster, f.Folder).StoreTooNewPlan(), s) == exitComplete
-	}
-	if exit != exitComplete && !work.StoreTooNew {
+	if exit != exitComplete {
 		return exit
 	}
 	work.Timeout = f.Timeout
@@ -130,7 +127,7 @@ func (f *rollingFlags) roll(work deploy.Rolling, s streams) int {
 	if exit := f.execute(plan, s); exit != exitComplete {
 		return exit
 	}
-	if work.Package != "" && !work.StoreTooNew {
+	if work.Package != "" {
 		for _, note := range unusedSafeguards(status.Status) {
 			fmt.Fprintln(s.err, note)
 		}
@@ -160,7 +157,7 @@ func warnOfClientProblems(manager managerFlags, s streams) {
 //
 // "shearpin init" turns both on for a new cluster, but an upgrade leaves them off.
 func unusedSafeguards(s rebalance.Status) (notes []string) {
-	const where = " in each manager's cluster.yaml, and reload them. That needs release 0.9 or later."
+	const where = " in each manager's cluster.yaml, and reload them."
 	if auto := s.AutoFailover; auto == nil || auto.HandOver == nil || !*auto.HandOver {
 		notes = append(notes, "Handovers are off, so a reboot takes the machine's vbuckets offline. To turn them on, "+
 			"set hand_over: true, with mode: on and an add_back_after, under auto_failover"+where)
@@ -177,11 +174,6 @@ func unusedSafeguards(s rebalance.Status) (notes []string) {
 func rollingPlan(cluster *layout.Cluster, dir string, work deploy.Rolling, status client.Status) (*deploy.Plan, error) {
 	if work.Abandon {
 		return deploy.For(cluster, dir).AbandonPlan(work), nil
-	}
-	if work.StoreTooNew {
-		plan := deploy.For(cluster, dir).RollingPlan(work)
-		plan.Notes = append(plan.Notes, "The installed release can't read the store, so there is no backup, and no wait between machines.")
-		return plan, nil
 	}
 	hosts := layout.Names(cluster.Hosts)
 	var members []string
@@ -277,15 +269,7 @@ func leadingHost(hosts []layout.Host, managers *client.Managers) string {
 func (c *recordRestartCommand) run(s streams) int {
 	return c.ask(s, func(ctx context.Context, api *client.Client) error {
 		restart := cluster.RollingRestart{Unfinished: c.Unfinished, Run: c.Run, Reboot: c.Reboot, InPlace: c.InPlace, Node: c.Node}
-		err := api.SetRollingRestart(ctx, restart)
-		if c.Node != "" && hasCode(err, client.CodeBadRequest) { // a manager before 1.3 refuses that field
-			restart.Node = ""
-			err = api.SetRollingRestart(ctx, restart)
-		}
-		if hasCode(err, client.CodeNotFound) { // a manager before 0.9 keeps no record
-			return nil
-		}
-		return err
+		return api.SetRollingRestart(ctx, restart)
 	})
 }
 

@@ -38,9 +38,6 @@ type waitCommand struct {
 	// Other commands that reuse waitCommand can set this function to wait for conditions of their
 	// own. It returns those that are not met yet.
 	also func(client.Status) []string
-	// hasTimedOut is set if the wait failed by timing out, rather than by being interrupted or
-	// refused. It is for other commands that reuse waitCommand.
-	hasTimedOut bool
 }
 
 func (c *waitCommand) validate() error {
@@ -117,7 +114,6 @@ func (c *waitCommand) await(s streams) (status client.Status, exit int) {
 	case !errors.As(err, &late):
 		return status, c.status(err, s)
 	}
-	c.hasTimedOut = true
 	c.show(waitResult{Missing: conditions.Reasons(late.Unmet)}, "", s)
 	if !answered {
 		return status, exitUnreachable
@@ -270,7 +266,7 @@ func (c *waitCommand) describeMet(status client.Status) string {
 		}
 	}
 	return fmt.Sprintf("%s: %s, %s",
-		strings.Join(met, ", "), trouble.Count(len(status.Members), "node"), trouble.Count(len(status.Buckets), "bucket"))
+		strings.Join(met, ", "), printable.Count(len(status.Members), "node"), printable.Count(len(status.Buckets), "bucket"))
 }
 
 // show prints the result.

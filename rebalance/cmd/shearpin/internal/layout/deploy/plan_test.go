@@ -55,7 +55,7 @@ func TestPlans(t *testing.T) {
 			"switch":  For(c, "cluster").SwitchPlan(named, rest, layout.Names(named)),
 			"drop":    For(c, "cluster").DropPlan(),
 			"secrets": For(c, "cluster").SecretsPlan(),
-			"upgrade": rolling(Rolling{Package: "new.deb", Digest: "1", Force: d.HasArg("force"), StoreTooNew: d.HasArg("leaderless")}),
+			"upgrade": rolling(Rolling{Package: "new.deb", Digest: "1", Force: d.HasArg("force")}),
 			"restart": rolling(Rolling{}),
 			"reboot":  rolling(Rolling{Command: "apt-get upgrade", Reboot: true, InPlace: true}),
 		}[d.Cmd])

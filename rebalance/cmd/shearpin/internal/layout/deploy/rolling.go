@@ -21,10 +21,6 @@ type Rolling struct {
 	Package, Digest string
 	// Force installs the package even if its release may be unable to read the store.
 	Force bool
-	// The caller sets StoreTooNew if no manager leads because the installed release can't read the
-	// store. The upgrade then doesn't check or back up the store, and doesn't wait between
-	// machines.
-	StoreTooNew bool
 	// Command is an optional shell command from the operator. It runs on each machine while that
 	// machine's engine is stopped.
 	Command string
@@ -192,7 +188,7 @@ func (pl Planner) RollingPlan(work Rolling) *Plan {
 			r.requireUp("every machine has to take its turn", h)
 		}
 	}
-	if r.Package != "" && !r.StoreTooNew {
+	if r.Package != "" {
 		r.checkNeighbours(pl.Hosts)
 		r.checkRelease(pl.Hosts[0])
 		mark := r.mark("store") // a later attempt would back up a store that the new release has changed
@@ -282,16 +278,14 @@ func (r *roller) checkOrder(todo, done []layout.Host) {
 
 func (r *roller) upgrade(h layout.Host) {
 	done := r.mark(h.Name + ".done")
-	if !r.StoreTooNew {
-		excuse := "--turn " + h.Name
-		// If some hosts already have problems, don't wait until new clients can connect, because
-		// the package being installed may be the cure. Clients aren't harmed, since an upgrade
-		// restarts no engine.
-		if len(r.Ailing) > 0 {
-			excuse += " --ignore-clients"
-		}
-		r.settle(excuse, r.lacks(done))
+	excuse := "--turn " + h.Name
+	// If some hosts already have problems, don't wait until new clients can connect, because
+	// the package being installed may be the cure. Clients aren't harmed, since an upgrade
+	// restarts no engine.
+	if len(r.Ailing) > 0 {
+		excuse += " --ignore-clients"
 	}
+	r.settle(excuse, r.lacks(done))
 	command := "upgrade"
 	if r.Force {
 		command += " --force"

@@ -26,7 +26,7 @@ func allPlans(t *testing.T) []*Plan {
 	pl := For(fourHosts(), "my cluster")
 	plans := []*Plan{
 		pl.StartPlan(pl.Hosts, nil), pl.StartPlan(pl.Hosts[3:], pl.Hosts[:3]),
-		pl.FetchPlan("fetched"), pl.SecretsPlan(), pl.StoreTooNewPlan(),
+		pl.FetchPlan("fetched"), pl.SecretsPlan(),
 		pl.TrustPlan(pl.Hosts[3:], pl.Hosts[:3], false), pl.SwitchPlan(nil, pl.Hosts, nil), pl.DropPlan(),
 	}
 	for _, work := range []Rolling{{}, {Package: "new.deb"}, {Command: "true", Reboot: true, InPlace: true}} {

@@ -30,13 +30,3 @@ func (r *roller) checkRelease(manager layout.Host) {
 	r.require("Check that the package's release can read the store", locally(r.wait("--idle")+";", check.shell()),
 		"This run has changed no machine.")
 }
-
-// StoreTooNewPlan returns a plan that checks why the cluster has no leader. The plan succeeds if a
-// manager's machine confirms that the store's format is too new for it, and fails otherwise.
-func (pl Planner) StoreTooNewPlan() *Plan {
-	p := &Plan{}
-	tests := layout.Texts(pl.ManagerHosts(), func(h layout.Host) string { return on(h, "is_store_too_new").shell() })
-	p.require("Check whether the store's format keeps the managers from leading", locally(strings.Join(tests, " || ")),
-		"No manager's machine confirms that, so the upgrade needs a leader.")
-	return p
-}

@@ -44,11 +44,6 @@ check_release() {
     fail "The release in this package can't read the cluster's store, so no manager could lead. --force installs it anyway."
 }
 
-# is_store_too_new succeeds if no manager leads, and this one has just refused the store's format.
-is_store_too_new() {
-  journalctl --unit shearpin --since -2min | grep -q 'has schema version' && ! timeout 20 shearpin nodes > /dev/null 2>&1
-}
-
 # check_accepted COMMAND FILE fails if only the installed release accepts a configuration. A service
 # that can't start would also block the upgrade that undoes the mistake.
 check_accepted() {
