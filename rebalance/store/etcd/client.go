@@ -16,7 +16,6 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/shearpin/shearpin/actors/task"
-	"github.com/shearpin/shearpin/rebalance/internal/util/resolve"
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
@@ -75,8 +74,7 @@ func dial(o Options, t *timeouts) (calls, func() error, error) {
 	life, end := context.WithCancel(context.Background())
 	c := &client{life: life, timeouts: t}
 	for _, endpoint := range o.Endpoints {
-		route := resolve.System.RouteTo(endpoint)
-		c.members = append(c.members, &member{options: &o, endpoint: endpoint, route: route, timeouts: t, life: life})
+		c.members = append(c.members, &member{options: &o, endpoint: endpoint, timeouts: t, life: life})
 	}
 	return c, func() error {
 		end()

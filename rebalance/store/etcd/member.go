@@ -24,7 +24,6 @@ import (
 type member struct {
 	options  *Options
 	endpoint string
-	route    *resolve.Route
 	timeouts *timeouts
 	// life ends when the client is closed.
 	life context.Context
@@ -62,7 +61,7 @@ func (m *member) connect() (*clientv3.Client, error) {
 		MaxUnaryRetries: 2, // the second try is for refreshing the auth token; we do all other retries ourselves
 		Logger:          zap.NewNop(),
 		DialOptions: []grpc.DialOption{
-			grpc.WithContextDialer(m.route.ForGRPC()),
+			grpc.WithContextDialer(resolve.System.ForGRPC(m.endpoint)),
 			// By default, the client's reconnect backoff would grow to two minutes
 			// during a long outage.
 			grpc.WithConnectParams(grpc.ConnectParams{
@@ -88,7 +87,7 @@ type call func(*clientv3.Client) (*pb.ResponseHeader, error)
 func (m *member) do(request call) (cluster uint64, err error) {
 	client, err := m.connect()
 	if err != nil {
-		return 0, m.route.Explain(err)
+		return 0, err
 	}
 	header, err := request(client)
 	if status.Code(err) == codes.Unavailable || errors.Is(rpctypes.Error(err), rpctypes.ErrAuthFailed) {
@@ -99,7 +98,7 @@ func (m *member) do(request call) (cluster uint64, err error) {
 			_ = client.Close() // Close only reports that its context was cancelled
 		}
 	}
-	return header.GetClusterId(), m.route.Explain(err)
+	return header.GetClusterId(), err
 }
 
 // identify asks which cluster the member belongs to. It needs no quorum.

@@ -10,7 +10,6 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
-	"github.com/shearpin/shearpin/rebalance/internal/util/resolve"
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
@@ -55,8 +54,7 @@ func (c *client) answersDirectly(ctx context.Context, listed *pb.Member) bool {
 	ctx, cancel := context.WithTimeout(ctx, c.timeouts.answered.timeout())
 	defer cancel()
 	endpoint := listed.GetClientURLs()[0]
-	route := resolve.System.RouteTo(endpoint)
-	m := &member{options: c.members[0].options, endpoint: endpoint, route: route, timeouts: c.timeouts, life: ctx}
+	m := &member{options: c.members[0].options, endpoint: endpoint, timeouts: c.timeouts, life: ctx}
 	defer m.close()
 	return c.listMembers(ctx, m).GetHeader().GetMemberId() == listed.GetID()
 }

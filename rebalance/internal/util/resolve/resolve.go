@@ -160,20 +160,12 @@ func (d *Dialer) dialAny(ctx context.Context, ips []string, port string) (net.Co
 	if len(ips) == 1 {
 		return d.dial(ctx, "tcp", net.JoinHostPort(ips[0], port))
 	}
-	conn, err, _ := race(ctx,
-		func(ctx context.Context) (net.Conn, error) { return d.dialAny(ctx, ips[:1], port) },
-		func(ctx context.Context) (net.Conn, error) { return d.dialAny(ctx, ips[1:], port) })
-	return conn, err
-}
-
-// race returns the first connection of two attempts, or else both errors. The fallback starts when
-// the preferred attempt has failed, or has had its head start.
-func race(ctx context.Context, preferred, fallback func(context.Context) (net.Conn, error)) (_ net.Conn, preferredErr, fallbackErr error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
+	// The other addresses are tried once the first has failed, or has had its head start.
 	others := sync.OnceValues(func() (conn net.Conn, err error) {
 		err = task.Guard(nil, func() error {
-			conn, err = fallback(ctx)
+			conn, err = d.dialAny(ctx, ips[1:], port)
 			return err
 		})
 		if err == nil {
@@ -182,23 +174,21 @@ func race(ctx context.Context, preferred, fallback func(context.Context) (net.Co
 		return conn, err
 	})
 	early := time.AfterFunc(headStart, func() { _, _ = others() }) // the result is collected below
-	first, err := preferred(ctx)
+	first, err := d.dialAny(ctx, ips[:1], port)
 	if early.Stop() && err == nil {
-		return first, nil, nil
+		return first, nil
 	} else if err == nil {
 		cancel()
 	}
 	other, failed := others()
 	switch {
-	case err == nil && failed == nil:
-		_ = other.Close() // nothing was sent
-		return first, nil, nil
-	case err == nil:
-		return first, nil, nil
-	case failed == nil:
-		return other, nil, nil
+	case failed != nil:
+		return first, err
+	case err != nil:
+		return other, nil
 	}
-	return nil, err, failed
+	_ = other.Close() // nothing was sent
+	return first, nil
 }
 
 // Unresolved returns an [ErrUnresolved] if the name in addr is still waiting for a definite answer

@@ -160,18 +160,17 @@ func withClient(ctx context.Context, o etcd.Options, endpoint string, request fu
 	) error {
 		return invoke(ctx, method, request, reply, to, append(o, grpc.WaitForReady(false))...)
 	})
-	route := resolve.System.RouteTo(endpoint)
 	c, err := clientv3.New(clientv3.Config{
 		Endpoints: []string{endpoint}, TLS: encryption, Username: o.User, Password: password, Context: ctx,
 		MaxUnaryRetries: 1, Logger: zap.NewNop(),
-		DialOptions: []grpc.DialOption{failFast, grpc.WithContextDialer(route.ForGRPC())},
+		DialOptions: []grpc.DialOption{failFast, grpc.WithContextDialer(resolve.System.ForGRPC(endpoint))},
 	})
 	if err == nil {
 		err = request(ctx, c)
 		_ = c.Close() // Close only reports that its context was cancelled
 	}
 	if err != nil {
-		return fmt.Errorf("%s: %w", endpoint, route.Explain(err))
+		return fmt.Errorf("%s: %w", endpoint, err)
 	}
 	return nil
 }

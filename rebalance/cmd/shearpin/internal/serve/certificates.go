@@ -130,7 +130,7 @@ func shakeHands(ctx context.Context, endpoint string, options etcd.Options) (sta
 	}
 	ctx, cancel := context.WithTimeout(ctx, handshakeTimeout)
 	defer cancel()
-	socket, err := resolve.System.RouteTo(endpoint).ForGRPC()(ctx, at.Host)
+	socket, err := resolve.System.Dial(ctx, "tcp", at.Host)
 	if err != nil {
 		return state, err
 	}
