@@ -1,7 +1,6 @@
 package kv
 
 import (
-	"bytes"
 	"context"
 	"crypto/sha256"
 	"crypto/tls"
@@ -236,9 +235,6 @@ func readTLSFile(path string) ([]byte, error) {
 	// Windows may have saved the file as UTF-16, or with a byte-order mark, which PEM
 	// does not allow.
 	content, _, err = transform.Bytes(unicode.BOMOverride(transform.Nop), content)
-	if !bytes.Contains(content, []byte("\n")) { // old programs end lines with a carriage return alone
-		content = bytes.ReplaceAll(content, []byte("\r"), []byte("\n"))
-	}
 	return content, err
 }
 

@@ -249,8 +249,7 @@ func TestTLSFilesLeakNoSecrets(t *testing.T) {
 	assert.Contains(t, out.String(), folder.paths.Key)
 }
 
-// Editors on Windows start files with a byte-order mark, or write UTF-16; old ones end lines with a
-// carriage return.
+// Editors on Windows start files with a byte-order mark, or write UTF-16.
 func TestTLSFilesTolerateEditorFormatting(t *testing.T) {
 	folder := newTLSFolder(t)
 	folder.fill(newAuthority(t), "manager")
@@ -260,7 +259,7 @@ func TestTLSFilesTolerateEditorFormatting(t *testing.T) {
 	for _, b := range authority {
 		wide = append(wide, b, 0)
 	}
-	for _, saved := range [][]byte{append([]byte("\ufeff"), authority...), wide, bytes.ReplaceAll(authority, []byte("\n"), []byte("\r"))} {
+	for _, saved := range [][]byte{append([]byte("\ufeff"), authority...), wide} {
 		folder.write(folder.paths.CA, saved)
 		_, err := kv.NewTLSFiles(folder.paths, nil)
 		assert.NoError(t, err)
