@@ -23,8 +23,7 @@ import (
 const (
 	// quietTime is how long permission to stop an engine is delayed after a change of membership,
 	// in case more machines are about to be replaced. A request with a close deadline waits less.
-	// The delay is needed because release 1.1 doesn't record in the store that a replacement is in
-	// progress.
+	// The delay covers replacements that are made by hand, which the store has no record of.
 	quietTime = time.Minute
 	// longestReplacement is the longest that replacing a cluster's machines is assumed to take. If
 	// the store shows a change of membership within this period, a new leader begins another

@@ -174,7 +174,7 @@
 // Each of these facts is stored before the action that depends on it. If a write to the store
 // fails, it is repeated before any further action.
 //
-// An older release doesn't record departures. So after such a release has managed the bucket,
+// An old record lacks the departures, and doesn't account for the bucket's epoch. In that case
 // [Tracker.CheckEpoch] assumes that there are unknown voters, until step 3 has ruled them out.
 //
 // # Assumptions and limits
@@ -195,10 +195,10 @@
 // clean stop, and the copy counts as having forgotten everything until it has been rebuilt. Since
 // the copy can't lose only some of its changes, its worker may report all of them as persisted.
 //
-// An incarnation has no ID if its agent runs release 0.6, or ran that release when the incarnation
-// began. While such an incarnation admits clients, the tracker assumes that the engine hasn't
-// restarted. Each poll that finds it refusing clients counts as a new incarnation. The rules in
-// unadmitted.go don't apply to its copies.
+// An incarnation has no ID if it began under an agent that assigned none. It can outlast that
+// agent, because an upgrade restarts no engine. While such an incarnation admits clients, the
+// tracker assumes that the engine hasn't restarted. Each poll that finds it refusing clients counts
+// as a new incarnation. The rules in unadmitted.go don't apply to its copies.
 //
 // # What engines do
 //

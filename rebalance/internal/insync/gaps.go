@@ -337,8 +337,8 @@ func (t *Tracker) hasCaughtUp(p *poll, c member) bool {
 	has := p.copy(c.VB, c.Node).Complete
 	goal, hasGoal := t.goals[c.Key]
 	// After a restart, the replica must not count as in sync until the manager has checked it and
-	// readmitted clients. Seqnos alone don't show that, because an agent of release 0.6 resumes
-	// replication before the check.
+	// readmitted clients. Seqnos alone don't show that, because replication into an incarnation
+	// without an ID may have resumed before the check.
 	return p.Answers[c.Node].Admits && (has >= p.copy(c.VB, c.active).HighSeqno || (hasGoal && has >= goal))
 }
 

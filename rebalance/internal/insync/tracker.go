@@ -36,9 +36,8 @@ type facts struct {
 	// lose, so polls mark no copy as out of sync, even if it is missing. Once set, tracking stays
 	// set.
 	tracking bool
-	// epoch is the latest bucket epoch that these facts account for. Older releases raise the
-	// bucket's epoch without updating this field, which lets [Tracker.CheckEpoch] detect that they
-	// may have changed the bucket.
+	// epoch is the latest bucket epoch that these facts account for. If the bucket's epoch is
+	// higher, its chains may have changed unrecorded: see [Tracker.CheckEpoch].
 	epoch uint64
 	// noted is the time of the last poll whose results were stored. [Tracker.Observe] renews it
 	// whenever there is anything new to store, and otherwise after [storeInterval].
