@@ -224,9 +224,9 @@ func parse(cmd *commandLine, args []string, s streams) (status int, done bool, e
 }
 
 // parseOneCommand is the fast path for parsing. It builds a parser for just the command named by
-// the first argument, because building one for all commands takes as long as most commands take to
-// run. It returns false on a syntax error or a request for help, and the caller then falls back on
-// the full parser.
+// the first argument, because building one for all commands takes longer than most commands take to
+// run: see BenchmarkParsing. It returns false on a syntax error or a request for help, and the
+// caller then falls back on the full parser.
 func parseOneCommand(cmd *commandLine, args []string) bool {
 	if len(args) == 0 || args[0] != strings.ToLower(args[0]) {
 		return false

@@ -142,6 +142,24 @@ func TestSingleCommandGrammarParsesLikeFullGrammar(t *testing.T) {
 	}
 }
 
+// The full grammar takes about 70 times as long, which justifies the shortcut.
+func BenchmarkParsing(b *testing.B) {
+	args := []string{"status", "--json"}
+	b.Run("one command", func(b *testing.B) {
+		for b.Loop() {
+			require.True(b, parseOneCommand(new(commandLine), args))
+		}
+	})
+	b.Run("all commands", func(b *testing.B) {
+		for b.Loop() {
+			parser, err := grammar(new(commandLine), streams{}, nil)
+			require.NoError(b, err)
+			_, err = parser.Parse(args)
+			require.NoError(b, err)
+		}
+	})
+}
+
 func TestJSONFlagIsDetectedInInvalidCommandLine(t *testing.T) {
 	for _, args := range [][]string{{"--json"}, {"demo", "--json", "--nodes", "x"}, {"demo", "--bad", "--json"}, {"demo", "--json=true"}} {
 		assert.True(t, wantsJSON(args), "%q", args)

@@ -200,7 +200,7 @@ func TestRecoveryKeepsAQuotaThatWasRaisedOnTheEngine(t *testing.T) {
 	want := rc.fill("orders", defaultCollection, "k", 100, 100<<10)
 	rc.startManager()
 	require.Eventually(t, func() bool {
-		return strings.Contains(fmt.Sprint(rc.buckets()["orders"].Problems), "quota is 64.0 MiB on n0 instead of 8.0 MiB")
+		return strings.Contains(fmt.Sprint(rc.buckets()["orders"].Problems), "quota is 64 MiB on n0 instead of 8 MiB")
 	}, within, slow)
 	rc.follow(rc.run("status"), advice.KeepQuota("orders", 64<<20))
 	rc.healthy()

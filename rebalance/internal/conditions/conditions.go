@@ -10,6 +10,7 @@ import (
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/advice"
+	"github.com/shearpin/shearpin/rebalance/internal/util/printable"
 )
 
 // Unmet returns the reasons why the given conditions don't hold, or nil if they all hold. Settled
@@ -209,18 +210,18 @@ func unhealthyCopies(s cluster.Status, b cluster.BucketStatus) (unmet []cluster.
 		add(cluster.ProblemTooFewReplicas, "", n, ": %d vbuckets have too few replicas", n)
 	default: // neither waiting nor another rebalance would help
 		add(cluster.ProblemTooFewReplicas, "", n, ": %d vbuckets have too few replicas: %s need %s, and there are %d",
-			n, count(b.Replicas, "replica"), count(b.Replicas+1, "active node"), nodes)
+			n, printable.Count(b.Replicas, "replica"), printable.Count(b.Replicas+1, "active node"), nodes)
 	}
 	if n := b.Map.NotDurable; n > 0 {
-		add(cluster.ProblemNotDurable, "", n, ": %s cannot accept %s, because too few copies are up", count(n, "vbucket"), DurableWrites(b))
+		add(cluster.ProblemNotDurable, "", n, ": %s cannot accept %s, because too few copies are up", printable.Count(n, "vbucket"), DurableWrites(b))
 	}
 	for _, node := range slices.Sorted(maps.Keys(b.Map.AwaitingDisk)) {
 		n := b.Map.AwaitingDisk[node]
 		add(cluster.ProblemAwaitingDisk, node, n, ": %s cannot accept %s until %s has written its replicas to disk",
-			count(n, "vbucket"), DurableWrites(b), node)
+			printable.Count(n, "vbucket"), DurableWrites(b), node)
 	}
 	if n := b.Map.OutOfSync; n > 0 {
-		add(cluster.ProblemOutOfSync, "", n, ": %s with a replica that is not in sync; a failover may be refused", count(n, "vbucket"))
+		add(cluster.ProblemOutOfSync, "", n, ": %s with a replica that is not in sync; a failover may be refused", printable.Count(n, "vbucket"))
 	}
 	if c := b.Comparison; c != nil && len(c.Unreadable) > 0 {
 		var holders []string
@@ -229,7 +230,7 @@ func unhealthyCopies(s cluster.Status, b cluster.BucketStatus) (unmet []cluster.
 			holders, vbs[u.VB] = append(holders, u.Node), true
 		}
 		n := len(vbs)
-		add(cluster.ProblemUnreadable, onlyOne(holders), n, ": %s with a copy that can't be read from disk", count(n, "vbucket"))
+		add(cluster.ProblemUnreadable, onlyOne(holders), n, ": %s with a copy that can't be read from disk", printable.Count(n, "vbucket"))
 	}
 	if n := len(b.Held); n > 0 {
 		add(cluster.ProblemHeldVBuckets, "", n, ": %d vbuckets are held: %s", n, b.Held[0].Reason)
@@ -240,13 +241,6 @@ func unhealthyCopies(s cluster.Status, b cluster.BucketStatus) (unmet []cluster.
 		}
 	}
 	return unmet
-}
-
-func count(n int, noun string) string {
-	if n == 1 {
-		return "1 " + noun
-	}
-	return fmt.Sprintf("%d %ss", n, noun)
 }
 
 // Unserving returns the reasons why some or all of a bucket's vbuckets may be unavailable to

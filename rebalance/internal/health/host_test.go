@@ -26,7 +26,7 @@ func TestWarnings(t *testing.T) {
 		"a disk at 89 %":   {func(n *Node) { n.DiskFreeKnown, n.DiskSize, n.DiskFree = true, 100*gib, 11*gib }, "", ""},
 		"a disk at 90 %": {func(n *Node) {
 			n.DiskFreeKnown, n.DiskSize, n.DiskFree = true, 100*gib, 10*gib
-		}, cluster.WarningDisk, "90% full, with 10.0 GiB left"},
+		}, cluster.WarningDisk, "90% full, with 10 GiB left"},
 		"a node without buckets": {func(n *Node) { n.Machine.Disk = hoststat.Space{Size: gib} }, cluster.WarningDisk, "100% full"},
 		"a node that is down":    {func(n *Node) { n.Machine.Disk, n.State = hoststat.Space{Size: gib}, cluster.NodeDown }, "", ""},
 		"memory at 84 %":         {memory(100*gib, 16*gib, 0), "", ""},
@@ -34,10 +34,10 @@ func TestWarnings(t *testing.T) {
 		"quotas leave 1 GiB":     {memory(23*gib, 20*gib, 22*gib), "", ""},
 		"quotas leave less": {
 			memory(23*gib, 20*gib, 230*gib), cluster.WarningQuota,
-			"230.0 GiB, but its machine has 23.0 GiB of memory, of which buckets should get at most 22.0 GiB",
+			"230 GiB, but its machine has 23 GiB of memory, of which buckets should get at most 22 GiB",
 		},
 		"80 % of a small machine": {memory(1000, 1000, 800), "", ""},
-		"more of a small machine": {memory(1000, 1000, 801), cluster.WarningQuota, "at most 800 bytes"},
+		"more of a small machine": {memory(1000, 1000, 801), cluster.WarningQuota, "at most 800 B"},
 		"89 % of the connections": {func(n *Node) { n.Connections.User = cluster.ConnectionPool{Open: 89, Limit: 100} }, "", ""},
 		"user connections": {func(n *Node) {
 			n.Connections.User = cluster.ConnectionPool{Open: 90, Limit: 100}

@@ -8,6 +8,7 @@ import (
 	"github.com/shearpin/shearpin/actors"
 	"github.com/shearpin/shearpin/actors/task"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/wire"
+	"github.com/shearpin/shearpin/rebalance/internal/util/timing"
 )
 
 const (
@@ -50,11 +51,11 @@ func (p *peer) run(ctx context.Context) {
 	for pause := minBackoff; ctx.Err() == nil; {
 		if p.left.Load() && p.snapshot().Instance != "" {
 			p.setState(Refused, ErrNoAgent)
-			sleep(ctx, refusedInterval, p.recheck)
+			timing.SleepOrWake(ctx, refusedInterval, p.recheck)
 			continue
 		}
 		if pause := p.untilReleased(); pause > 0 {
-			sleep(ctx, pause, nil)
+			timing.Sleep(ctx, pause)
 			continue
 		}
 		s, err := p.hello(ctx)
@@ -68,11 +69,11 @@ func (p *peer) run(ctx context.Context) {
 		}
 		if isPermanentRefusal(err) {
 			p.setState(Refused, err)
-			sleep(ctx, refusedInterval, p.recheck)
+			timing.SleepOrWake(ctx, refusedInterval, p.recheck)
 			continue
 		}
 		p.setState(Connecting, err)
-		sleep(ctx, pause, nil)
+		timing.Sleep(ctx, pause)
 		pause = min(2*pause, maxBackoff)
 	}
 }
@@ -241,7 +242,7 @@ func (p *peer) awaitNextHeartbeat(ctx context.Context, s *session, d time.Durati
 	case <-s.life.Done():
 	case <-ctx.Done():
 	case <-p.recheck:
-		sleep(ctx, minBackoff, s.life.Done()) // requests may fail in quick succession
+		timing.SleepOrWake(ctx, minBackoff, s.life.Done()) // requests may fail in quick succession
 	}
 }
 

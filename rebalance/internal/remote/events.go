@@ -14,6 +14,7 @@ import (
 	"github.com/shearpin/shearpin/dcp"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/wire"
 	"github.com/shearpin/shearpin/rebalance/internal/util/errdata"
+	"github.com/shearpin/shearpin/rebalance/internal/util/timing"
 	"github.com/shearpin/shearpin/supervisor"
 )
 
@@ -130,7 +131,7 @@ func (es *eventStream) follow(ctx context.Context, s *session) {
 		if es.position() != before {
 			pause = minBackoff
 		}
-		sleep(ctx, pause, nil)
+		timing.Sleep(ctx, pause)
 	}
 }
 

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/shearpin/shearpin/rebalance/internal/remote/wire"
+	"github.com/shearpin/shearpin/rebalance/internal/util/timing"
 )
 
 const (
@@ -63,7 +64,7 @@ func (e *exchange) Read(p []byte) (int, error) {
 		case <-e.ended:
 			return 0, io.ErrClosedPipe
 		}
-		sleep(context.Background(), linger, e.ended)
+		timing.SleepOrWake(context.Background(), linger, e.ended)
 		for range len(e.queued) {
 			e.addLine(<-e.queued)
 		}

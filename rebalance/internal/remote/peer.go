@@ -20,6 +20,7 @@ import (
 
 	"github.com/shearpin/shearpin/rebalance/internal/remote/transport"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/wire"
+	"github.com/shearpin/shearpin/rebalance/internal/util/timing"
 )
 
 const (
@@ -262,7 +263,7 @@ func (p *peer) do(ctx context.Context, r *request) (json.RawMessage, error) {
 			changed = p.changed
 			p.mu.Unlock()
 		}
-		sleep(ctx, pause, changed)
+		timing.SleepOrWake(ctx, pause, changed)
 	}
 }
 
@@ -488,13 +489,4 @@ func (p *peer) checkNow() {
 func (p *peer) broadcast() {
 	close(p.changed)
 	p.changed = make(chan struct{})
-}
-
-// sleep returns after d, when ctx ends, or when wake receives.
-func sleep(ctx context.Context, d time.Duration, wake <-chan struct{}) {
-	select {
-	case <-time.After(d):
-	case <-wake:
-	case <-ctx.Done():
-	}
 }

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/shearpin/shearpin/rebalance/internal/remote/wire"
+	"github.com/shearpin/shearpin/rebalance/internal/util/timing"
 )
 
 // updates is the queue of information that the manager keeps an agent supplied with, such as the
@@ -122,7 +123,7 @@ func (p *peer) sendUpdates(ctx context.Context, s *session) {
 		if err := p.sendUpdate(ctx, key, update); err != nil && ctx.Err() == nil {
 			p.Log.Debug("agent_not_told", "part", "agents", "node", p.node, "what", key.request, "err", err)
 			p.updates.requeue(key)
-			sleep(ctx, maxBackoff, nil)
+			timing.Sleep(ctx, maxBackoff)
 		}
 	}
 }

@@ -1,4 +1,4 @@
-// Package printable makes text safe for a terminal.
+// Package printable makes text safe for a terminal, and formats amounts for people.
 package printable
 
 import (
@@ -41,17 +41,24 @@ func escape(text string, spell func(rune) string) string {
 // lines of output.
 func Line(text string) string { return Text(strings.NewReplacer("\n", `\n`, "\t", `\t`).Replace(text)) }
 
-// Size formats a number of bytes with a unit.
-func Size(bytes uint64) string {
-	value, unit := float64(bytes), "bytes"
-	for _, next := range []string{"KiB", "MiB", "GiB", "TiB"} {
-		if value < 1024 {
-			break
-		}
-		value, unit = value/1024, next
+// Size formats a number of bytes in the largest unit that fits: 512 B, 1.5 GiB. Flags and
+// configuration files accept this format.
+func Size[N ~int64 | ~uint64](bytes N) string {
+	if bytes < 1024 {
+		return fmt.Sprintf("%d B", bytes)
 	}
-	if unit == "bytes" {
-		return fmt.Sprint(bytes, " bytes")
+	amount, unit := float64(bytes), 0
+	for amount >= 1024 && unit < 5 {
+		amount /= 1024
+		unit++
 	}
-	return fmt.Sprintf("%.1f %s", value, unit)
+	return strings.TrimSuffix(fmt.Sprintf("%.1f", amount), ".0") + " " + "KMGTP"[unit-1:unit] + "iB"
+}
+
+// Count formats a number with its noun, whose plural must end in a plain "s".
+func Count(n int, noun string) string {
+	if n == 1 {
+		return "1 " + noun
+	}
+	return fmt.Sprintf("%d %ss", n, noun)
 }

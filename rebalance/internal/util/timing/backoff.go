@@ -24,13 +24,15 @@ func (b *Backoff) Wait(ctx context.Context) {
 }
 
 // Sleep waits for d. It returns false if ctx ends first.
-func Sleep(ctx context.Context, d time.Duration) bool {
-	timer := time.NewTimer(d)
-	defer timer.Stop()
+func Sleep(ctx context.Context, d time.Duration) bool { return SleepOrWake(ctx, d, nil) }
+
+// SleepOrWake is like [Sleep], but also returns true as soon as wake receives or is closed.
+func SleepOrWake(ctx context.Context, d time.Duration, wake <-chan struct{}) bool {
 	select {
-	case <-timer.C:
-		return true
+	case <-time.After(d):
+	case <-wake:
 	case <-ctx.Done():
 		return false
 	}
+	return true
 }

@@ -28,7 +28,7 @@ func (c *Console) Backups(all []backup.Summary) {
 		}
 		rows = append(rows, []string{
 			strconv.Itoa(b.Number), b.State, kind, printable.Line(cmp.Or(b.Bucket, "-")),
-			started, strconv.Itoa(b.Changes), formatSize(b.Bytes),
+			started, strconv.Itoa(b.Changes), printable.Size(b.Bytes),
 		})
 		problems = append(problems, b.Problems...)
 	}
@@ -51,7 +51,7 @@ func (c *Console) BackupCreated(b backup.Created) {
 		c.Step(fmt.Sprintf("vbuckets read in full, after a failover, a flush, a purge of tombstones "+
 			"or a new map of an ephemeral bucket: %d", b.RolledBack))
 	}
-	c.Step(fmt.Sprintf("backup %d is complete: %s, %d changes, %s", b.Number, b.Kind, b.Changes, formatSize(b.Bytes)))
+	c.Step(fmt.Sprintf("backup %d is complete: %s, %d changes, %s", b.Number, b.Kind, b.Changes, printable.Size(b.Bytes)))
 	if len(b.Deleted) > 0 {
 		c.Step("deleted old backups: " + strings.Trim(fmt.Sprint(b.Deleted), "[]"))
 	}

@@ -5,7 +5,7 @@ import (
 	"strings"
 
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/demo"
-	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/trouble"
+	"github.com/shearpin/shearpin/rebalance/internal/util/printable"
 )
 
 // Summary prints the outcome of the demo: each rebalance with the causes of its failure, the
@@ -53,7 +53,7 @@ func (c *Console) Summary(r *demo.Result) {
 	fmt.Fprintf(&b, "Writes        %d acknowledged, %d lost\n", r.AckedWrites, r.LostWrites)
 	fmt.Fprintf(&b, "Replicas      %d differ from their active\n", r.MismatchedReplicas)
 	fmt.Fprintf(&b, "Supervision   %s of consumer connections, %s\n",
-		trouble.Count(r.ConnectionRestarts, "restart"), trouble.Count(r.JanitorRuns, "janitor run"))
+		printable.Count(r.ConnectionRestarts, "restart"), printable.Count(r.JanitorRuns, "janitor run"))
 	if r.Error != nil {
 		fmt.Fprintf(&b, "Error         %s\n", *r.Error)
 	}

@@ -121,10 +121,10 @@ func describe(p rebalance.Progress) string {
 		fmt.Fprintf(&b, ", %d of %d documents", p.Items.Done, p.Items.Total)
 	}
 	if t := p.Throttle; t != nil && t.BytesPerSecond > 0 {
-		fmt.Fprintf(&b, ", throttled to %s/s", formatSize(t.BytesPerSecond))
+		fmt.Fprintf(&b, ", throttled to %s/s", printable.Size(t.BytesPerSecond))
 	}
 	if t := p.Throttle; t != nil && t.MovesPerNode > 0 {
-		fmt.Fprintf(&b, ", throttled to %s per node", trouble.Count(t.MovesPerNode, "move"))
+		fmt.Fprintf(&b, ", throttled to %s per node", printable.Count(t.MovesPerNode, "move"))
 	}
 	if p.RemainingKnown && p.Remaining >= time.Second {
 		fmt.Fprintf(&b, ", about %s left", roughDuration(p.Remaining))

@@ -8,6 +8,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/trouble"
 	"github.com/shearpin/shearpin/rebalance/internal/advice"
+	"github.com/shearpin/shearpin/rebalance/internal/util/printable"
 )
 
 // Nodes prints the state of each node, and a line for each problem.
@@ -101,15 +102,15 @@ func memory(m rebalance.NodeMemory) string {
 	if m.Quota == 0 {
 		return "-"
 	}
-	return fmt.Sprintf("%s of %s", formatSize(m.Used), formatSize(m.Quota))
+	return fmt.Sprintf("%s of %s", printable.Size(m.Used), printable.Size(m.Quota))
 }
 
 func disk(d rebalance.NodeDisk) string {
 	switch {
 	case d.Free != nil:
-		return fmt.Sprintf("%s, %s free", formatSize(d.Used), formatSize(*d.Free))
+		return fmt.Sprintf("%s, %s free", printable.Size(d.Used), printable.Size(*d.Free))
 	case d.Used == 0:
 		return "-"
 	}
-	return formatSize(d.Used)
+	return printable.Size(d.Used)
 }

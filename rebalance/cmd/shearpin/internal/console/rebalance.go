@@ -9,6 +9,7 @@ import (
 
 	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/trouble"
+	"github.com/shearpin/shearpin/rebalance/internal/util/printable"
 )
 
 // Plan prints what a rebalance would do.
@@ -16,7 +17,7 @@ func (c *Console) Plan(p *rebalance.Plan) {
 	for _, b := range p.Buckets {
 		items := "an unknown number of documents"
 		if b.Items != nil {
-			items = trouble.Count(int(*b.Items), "document")
+			items = printable.Count(int(*b.Items), "document")
 		}
 		c.Step(fmt.Sprintf("%s: %d of %d vbuckets move; the new copies will hold %s", b.Name, len(b.Moves), len(b.Target), items))
 		c.table(func(w io.Writer) {
@@ -71,7 +72,7 @@ func (c *Console) Throttle(t rebalance.Throttle) {
 		moves = fmt.Sprint(t.MovesPerNode)
 	}
 	if t.BytesPerSecond > 0 {
-		rate = formatSize(t.BytesPerSecond) + "/s"
+		rate = printable.Size(t.BytesPerSecond) + "/s"
 	}
 	c.table(func(w io.Writer) {
 		fmt.Fprintf(w, "Moves per node\t%s\n", moves)

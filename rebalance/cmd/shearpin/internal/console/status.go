@@ -17,6 +17,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/trouble"
 	"github.com/shearpin/shearpin/rebalance/internal/conditions"
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
+	"github.com/shearpin/shearpin/rebalance/internal/util/printable"
 )
 
 // shownMoves limits how many moves are listed, so that hundreds of concurrent moves don't bury the
@@ -78,7 +79,7 @@ func (c *Console) Status(whole client.Status) {
 	c.Deleted(s.Deleted)
 	c.Incidents(s.Incidents[:min(len(s.Incidents), 1)])
 	if more := len(s.Incidents) - 1; more > 0 {
-		c.Step(fmt.Sprintf("the reports list %s", trouble.Count(more, "more incident")))
+		c.Step(fmt.Sprintf("the reports list %s", printable.Count(more, "more incident")))
 	}
 	for _, finding := range trouble.Configuration(whole) {
 		c.Step(finding.Text)
@@ -129,7 +130,7 @@ func (c *Console) Buckets(s rebalance.Status) {
 			moving = "?" // the number is still being computed
 		}
 		rows = append(rows, []string{
-			b.Name, strconv.Itoa(b.VBuckets), strconv.Itoa(b.Replicas), formatSize(b.QuotaBytes),
+			b.Name, strconv.Itoa(b.VBuckets), strconv.Itoa(b.Replicas), printable.Size(b.QuotaBytes),
 			strconv.Itoa(b.Map.Lost + conditions.Unreachable(s, b)), strconv.Itoa(b.Map.Short), moving, formatCopies(b.Map.Nodes),
 		})
 	}

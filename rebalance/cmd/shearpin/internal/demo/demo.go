@@ -13,6 +13,7 @@ import (
 	"github.com/shearpin/shearpin/dcp/kvnode/fault"
 	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/workload"
+	"github.com/shearpin/shearpin/rebalance/internal/util/printable"
 	"github.com/shearpin/shearpin/rebalance/kvclient"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
@@ -118,11 +119,7 @@ func (d *Demo) step(text string, args ...any) {
 
 // run runs the steps of the demo. It records its observations in seen, even if it fails.
 func (d *Demo) run(ctx context.Context, seen *observations) error {
-	copies := "replicas"
-	if d.opts.Replicas == 1 {
-		copies = "replica"
-	}
-	d.step("starting %d nodes, %d vbuckets, %d %s", d.opts.Nodes, d.opts.VBuckets, d.opts.Replicas, copies)
+	d.step("starting %d nodes, %d vbuckets, %s", d.opts.Nodes, d.opts.VBuckets, printable.Count(d.opts.Replicas, "replica"))
 	for _, name := range d.opts.nodeNames()[:d.opts.Nodes] {
 		if err := d.deployment.start(ctx, name); err != nil {
 			return err

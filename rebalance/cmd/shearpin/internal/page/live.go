@@ -10,6 +10,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/client"
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/web"
+	"github.com/shearpin/shearpin/rebalance/internal/util/timing"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
@@ -162,9 +163,7 @@ func poll(ctx context.Context, interval time.Duration, query func(context.Contex
 		limited, cancel := context.WithTimeoutCause(ctx, pollTimeout, errHangs)
 		query(limited)
 		cancel()
-		select {
-		case <-time.After(min(max(interval, 10*time.Since(began)), maxInterval)):
-		case <-ctx.Done():
+		if !timing.Sleep(ctx, min(max(interval, 10*time.Since(began)), maxInterval)) {
 			return
 		}
 	}

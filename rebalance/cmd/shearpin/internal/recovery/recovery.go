@@ -18,6 +18,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
 	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 	"github.com/shearpin/shearpin/rebalance/internal/util/resolve"
+	"github.com/shearpin/shearpin/rebalance/internal/util/timing"
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
@@ -129,9 +130,7 @@ func whenIdle(ctx context.Context, cluster *rebalance.Cluster, change func() err
 		if run := cluster.CurrentRun(); run != nil {
 			err = errors.Join(err, run.Stop(ctx))
 		}
-		select {
-		case <-time.After(time.Second):
-		case <-ctx.Done():
+		if !timing.Sleep(ctx, time.Second) {
 			return err
 		}
 	}

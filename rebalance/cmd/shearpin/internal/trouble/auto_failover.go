@@ -7,6 +7,7 @@ import (
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/advice"
+	"github.com/shearpin/shearpin/rebalance/internal/util/printable"
 )
 
 // AutoFailover summarises the settings of automatic failover.
@@ -16,7 +17,7 @@ func AutoFailover(a cluster.AutoFailover) string {
 	}
 	if a.Mode == cluster.AutoFailoverWatch {
 		return fmt.Sprintf("watch (dry run): reports what it would fail over after %v, at most %s%s",
-			a.After.Duration(), Count(a.MaxNodes, "node"), unusualSettings(a.AutoFailoverSettings))
+			a.After.Duration(), printable.Count(a.MaxNodes, "node"), unusualSettings(a.AutoFailoverSettings))
 	}
 	rebuild := "no rebuild"
 	if a.RebuildAfter != cluster.Never {
@@ -132,7 +133,7 @@ func rebuild(s cluster.Status) Finding {
 		notDurable += b.Map.NotDurable
 	}
 	if notDurable > 0 {
-		f.Text += fmt.Sprintf("; meanwhile %s cannot accept durable writes", Count(notDurable, "vbucket"))
+		f.Text += fmt.Sprintf("; meanwhile %s cannot accept durable writes", printable.Count(notDurable, "vbucket"))
 	}
 	return f
 }

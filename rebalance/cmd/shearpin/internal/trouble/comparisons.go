@@ -94,7 +94,7 @@ func differingCopies(bucket string, all []cluster.DifferingCopies) (found []Find
 			next = advice.AfterVerifying(bucket, lists.Ranges(g.vbs), next)
 		}
 		found = append(found, findingf(Warning, "%s: the copies of %s have different documents (%s). %v",
-			bucket, Count(len(g.vbs), "vbucket"), FirstOf(g.names), next))
+			bucket, printable.Count(len(g.vbs), "vbucket"), FirstOf(g.names), next))
 	}
 	return found
 }
@@ -119,7 +119,7 @@ func unreadableCopies(bucket string, all []cluster.UnreadableCopy) (found []Find
 		}
 		next = advice.AfterVerifying(bucket, lists.Ranges(g.vbs), next)
 		found = append(found, findingf(Critical, "%s: documents of %s can't be read from disk (%s). %v",
-			bucket, Count(len(g.vbs), "vbucket"), FirstOf(g.names), next))
+			bucket, printable.Count(len(g.vbs), "vbucket"), FirstOf(g.names), next))
 	}
 	return found
 }

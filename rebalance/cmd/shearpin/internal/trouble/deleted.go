@@ -7,6 +7,7 @@ import (
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/advice"
+	"github.com/shearpin/shearpin/rebalance/internal/util/printable"
 )
 
 // Deleted tells the operator which unreadable documents keep-copy has deleted, and how to restore
@@ -22,7 +23,7 @@ func Deleted(all []cluster.DeletedDocuments) (found []Finding) {
 			found = append(found, f)
 		}
 		found = append(found, findingf(Note, "%s: keep-copy has deleted %s that %s couldn't read (%s). The keys are saved in %s on %s",
-			d.Bucket, Count(d.Documents, "document"), d.Node, Stamp(d.At), d.Folder, d.Machine))
+			d.Bucket, printable.Count(d.Documents, "document"), d.Node, Stamp(d.At), d.Folder, d.Machine))
 		for _, saved := range d.Copies {
 			where := "run on " + saved.Machine
 			if saved.Machine != d.Machine {

@@ -7,6 +7,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/advice"
 	"github.com/shearpin/shearpin/rebalance/internal/conditions"
+	"github.com/shearpin/shearpin/rebalance/internal/util/printable"
 )
 
 // Outage says how clients are affected by nodes that are down. Its details list the consequences
@@ -20,7 +21,7 @@ func Outage(s cluster.Status) []Finding {
 	for _, b := range s.Buckets {
 		actives += conditions.Unreachable(s, b)
 	}
-	f := findingf(Critical, "With %s down, clients cannot use %s, and rebalances fail.", advice.And(names), Count(actives, "vbucket"))
+	f := findingf(Critical, "With %s down, clients cannot use %s, and rebalances fail.", advice.And(names), printable.Count(actives, "vbucket"))
 	f.Details, f.Example = consequences(s, names)
 	return []Finding{f}
 }
@@ -95,13 +96,13 @@ func consequences(s cluster.Status, down []string) (lines []string, example *VBu
 	}
 	lines = []string{fmt.Sprintf("%d buckets are affected", buckets)}
 	if notDurable > 0 {
-		lines = append(lines, Count(notDurable, "vbucket")+" cannot accept durable writes, because too few copies are up")
+		lines = append(lines, printable.Count(notDurable, "vbucket")+" cannot accept durable writes, because too few copies are up")
 	}
 	if notWritable > 0 {
-		lines = append(lines, Count(notWritable, "vbucket")+" cannot accept plain writes either, because of a minimum durability")
+		lines = append(lines, printable.Count(notWritable, "vbucket")+" cannot accept plain writes either, because of a minimum durability")
 	}
 	if held > 0 {
-		lines = append(lines, "the janitor can't repair "+Count(held, "vbucket")+" meanwhile")
+		lines = append(lines, "the janitor can't repair "+printable.Count(held, "vbucket")+" meanwhile")
 	}
 	return lines, example
 }

@@ -11,6 +11,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/advice"
 	"github.com/shearpin/shearpin/rebalance/internal/conditions"
+	"github.com/shearpin/shearpin/rebalance/internal/util/printable"
 )
 
 // Level is how urgent a finding is.
@@ -62,7 +63,7 @@ func findingf(level Level, format string, args ...any) Finding {
 // vbucketFinding returns a finding that the given number of vbuckets in bucket are in the given
 // condition.
 func vbucketFinding(level Level, bucket string, vbuckets int, condition string) Finding {
-	f := findingf(level, "%s: %s %s", bucket, Count(vbuckets, "vbucket"), condition)
+	f := findingf(level, "%s: %s %s", bucket, printable.Count(vbuckets, "vbucket"), condition)
 	f.vbuckets, f.condition = vbuckets, condition
 	return f
 }
@@ -92,7 +93,7 @@ func Buckets(s cluster.Status, of func(cluster.BucketStatus) []Finding) (found [
 			found = append(found, f)
 		case !reported[f.condition]:
 			reported[f.condition] = true
-			found = append(found, vbucketFinding(f.Level, Count(n, "bucket"), vbuckets[f.condition], f.condition))
+			found = append(found, vbucketFinding(f.Level, printable.Count(n, "bucket"), vbuckets[f.condition], f.condition))
 		}
 	}
 	return found
@@ -287,7 +288,7 @@ func (r *Report) rebalance(s cluster.Status) {
 		r.add(findingf(Note, "the last rebalance moved vbuckets off %s; a rebalance that includes all nodes would move them back",
 			advice.And(leaving)))
 	case moving > 0 && mayAdvise:
-		r.add(findingf(Note, "the cluster is not balanced: a rebalance would move %s", Count(moving, "vbucket")))
+		r.add(findingf(Note, "the cluster is not balanced: a rebalance would move %s", printable.Count(moving, "vbucket")))
 		r.advise(advice.NotBalanced()...)
 	}
 	if s.Retry != nil && s.Retry.State == cluster.RetryPending {

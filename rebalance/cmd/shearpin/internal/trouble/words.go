@@ -1,7 +1,6 @@
 package trouble
 
 import (
-	"fmt"
 	"strings"
 	"time"
 
@@ -16,14 +15,6 @@ func Stamp(t time.Time) string {
 		return "-"
 	}
 	return t.Local().Format("2006-01-02 15:04:05Z07:00")
-}
-
-// Count formats a number with its noun.
-func Count(n int, what string) string {
-	if n == 1 {
-		return "1 " + what
-	}
-	return fmt.Sprintf("%d %ss", n, what)
 }
 
 // shownVBuckets is the maximum number of vbuckets that a sentence lists.
