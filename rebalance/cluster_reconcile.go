@@ -6,7 +6,6 @@ import (
 	"slices"
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
-	"github.com/shearpin/shearpin/rebalance/internal/catalog"
 )
 
 // Reconciliation is the result of [Cluster.Reconcile]. [cluster.Reconciliation.Converged] is set
@@ -113,11 +112,6 @@ func (c *Cluster) checkWanted(wanted []Node) error {
 	for i, node := range wanted {
 		if err := c.members.Check(node); err != nil {
 			return err
-		}
-		if _, isMember := c.members.Get(node.Name); !isMember {
-			if err := catalog.CheckNewName(node.Name); err != nil {
-				return err
-			}
 		}
 		for _, other := range wanted[:i] {
 			if other.Name == node.Name || other.Addr == node.Addr || (node.Agent != "" && other.Agent == node.Agent) {

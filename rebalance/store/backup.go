@@ -152,6 +152,30 @@ func RemoveUnfinished(ctx context.Context, s Store) error {
 	return err
 }
 
+// These bound the lines of a backup, in bytes. The header's limit is low, so that a file that is no
+// backup is refused at once. Each further line holds one document, and the largest have a few MiB.
+const (
+	maxBackupHead = 4 << 10
+	maxBackupLine = 128 << 20
+)
+
+var errLongLine = errors.New("the line is too long")
+
+// readLine is like [bufio.Reader.ReadBytes], but fails with errLongLine after limit bytes.
+func readLine(r *bufio.Reader, limit int) ([]byte, error) {
+	var parts [][]byte
+	for {
+		part, err := r.ReadSlice('\n')
+		if limit -= len(part); limit < 0 {
+			return nil, errLongLine
+		}
+		parts = append(parts, bytes.Clone(part))
+		if !errors.Is(err, bufio.ErrBufferFull) {
+			return bytes.Join(parts, nil), err
+		}
+	}
+}
+
 func readBackup(r io.Reader) (entries []Entry, err error) {
 	if r == nil {
 		return nil, errors.New("store: the reader of the backup is nil")
@@ -161,7 +185,14 @@ func readBackup(r io.Reader) (entries []Entry, err error) {
 	// endings, or converted the backup to UTF-16.
 	lines := bufio.NewReader(transform.NewReader(r, unicode.BOMOverride(transform.Nop)))
 	for number := 1; ; number++ {
-		line, err := lines.ReadBytes('\n')
+		limit := maxBackupLine
+		if number == 1 {
+			limit = maxBackupHead
+		}
+		line, err := readLine(lines, limit)
+		if errors.Is(err, errLongLine) {
+			return nil, &BackupError{fmt.Sprintf("line %d is longer than %d bytes", number, limit)}
+		}
 		// Accept a last line without a newline, as long as it is valid JSON. That line has the
 		// checksum, which shows whether the backup is complete.
 		if errors.Is(err, io.EOF) && !json.Valid(line) {

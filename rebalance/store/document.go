@@ -86,9 +86,9 @@ func (d BucketDoc) validate() error {
 	switch {
 	case d.Name == "":
 		return errors.New("bucket without a name")
-	case d.VBuckets < 1:
+	case d.VBuckets < 1 || d.VBuckets > vbmap.MaxVBuckets:
 		return fmt.Errorf("%d vbuckets", d.VBuckets)
-	case d.Replicas < 0:
+	case d.Replicas < 0 || d.Replicas > vbmap.MaxReplicas:
 		return fmt.Errorf("%d replicas", d.Replicas)
 	}
 	rules := vbmap.Rules{VBuckets: d.VBuckets}

@@ -83,9 +83,9 @@ func (c *rebalanceCommand) validate() error {
 	return nil
 }
 
-// maxPlan bounds a plan file, in bytes. A plan for 64 buckets of 65 536 vbuckets with long node
-// names fits.
-const maxPlan = 1 << 30
+// maxPlan bounds a plan file, in bytes. It is four times what the control API accepts, which leaves
+// room for indentation and for UTF-16.
+const maxPlan = 256 << 20
 
 // parseNode parses NAME=ADDR[,GROUP], the value of a flag.
 func parseNode(flag, text string) (rebalance.Node, error) {

@@ -1,8 +1,7 @@
 package main
 
 import (
-	"os"
-
+	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/config"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/layout/configs"
 )
 
@@ -18,7 +17,7 @@ type relistCommand struct {
 func (c *relistCommand) validate() error { return nil }
 
 func (c *relistCommand) run(s streams) int {
-	fresh, err := os.ReadFile(c.From)
+	fresh, err := config.ReadYAML(c.From)
 	if err == nil {
 		err = configs.Relist(c.To, fresh, c.Nodes, c.Managers)
 	}

@@ -1,7 +1,6 @@
 package main
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -114,12 +113,13 @@ func (c *storeRecoverCommand) oldStore(ctx context.Context, prefix, nightly stri
 			return store.NewMemory(), nil
 		}
 	}
-	text, err := os.ReadFile(path)
+	backup, err := os.Open(path)
 	if err != nil {
 		return nil, err
 	}
+	defer func() { _ = backup.Close() }() // it was only read
 	old := store.NewMemory()
-	if err := store.Restore(ctx, bytes.NewReader(text), old); err != nil {
+	if err := store.Restore(ctx, backup, old); err != nil {
 		return nil, fmt.Errorf("%s: %w. Choose another backup with --backup; to skip a nightly backup, rename it", path, err)
 	}
 	fmt.Fprintf(s.out, "The store is taken from %s. Later changes to users and buckets are taken from the agents.\n", path)

@@ -83,8 +83,11 @@ func manifestOfTails(ctx context.Context, node kv.Endpoint, what workercmd.Save)
 // documents.
 func saveTails(ctx context.Context, node kv.Endpoint, dir string, x *index, what workercmd.Save, saved *workercmd.Saved) error {
 	const mostVBuckets = 1 << 16
+	if what.VBuckets < 0 || what.VBuckets > mostVBuckets {
+		return fmt.Errorf("a bucket can't have %d vbuckets", what.VBuckets)
+	}
 	for _, tail := range what.Tails {
-		if int(tail.VB) >= what.VBuckets || what.VBuckets > mostVBuckets {
+		if int(tail.VB) >= what.VBuckets {
 			return fmt.Errorf("a bucket with %d vbuckets can't have vbucket %d", what.VBuckets, tail.VB)
 		}
 	}

@@ -2,12 +2,13 @@ package backup
 
 import (
 	"fmt"
-	"os"
 	"slices"
 	"strconv"
 	"strings"
 	"unicode"
 	"unicode/utf8"
+
+	"github.com/shearpin/shearpin/rebalance/internal/util/boundedfile"
 )
 
 // This file defines the format of a keys file, which lists the keys of the documents to select from
@@ -32,10 +33,13 @@ func formatKeys(keys []string) (content []byte) {
 	return content
 }
 
+// maxKeysFile bounds a file of keys, in bytes. That is room for seven million UUIDs.
+const maxKeysFile = 256 << 20
+
 // ReadKeys reads a file with one key per line. A text file may have a byte order mark and CRLF line
 // endings; in a file with binary keys, every byte except LF is part of a key.
 func ReadKeys(path string) ([]string, error) {
-	content, err := os.ReadFile(path)
+	content, err := boundedfile.Read(path, maxKeysFile)
 	text := string(content)
 	switch {
 	case err != nil:

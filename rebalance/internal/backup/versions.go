@@ -19,13 +19,22 @@ const keysInMemory = 200_000
 // keyHash is long enough to rule out collisions.
 type keyHash [16]byte
 
+// trustedChanges is the highest number of changes for which memory is reserved on the word of an
+// index. A higher number is first verified, at the cost of reading the files once more.
+const trustedChanges = 1 << 26
+
 // finalVersions yields the last change of each key in a vbucket.
 //
-// The first argument must produce the vbucket's changes, oldest first. It is called twice, and must
-// produce the same changes both times. The next two arguments are the number of changes, and how
-// many keys may be held in memory. If there are more changes than that, the keys are partitioned by
-// hash, and spilled to a temporary file.
+// The first argument must produce the vbucket's changes, oldest first. It is called several times,
+// and must produce the same changes each time, or fail if their number isn't count. The argument
+// inMemory is how many keys may be held in memory. If there are more changes than that, the keys
+// are partitioned by hash, and spilled to a temporary file.
 func finalVersions(replay func(each func(mcbp.Frame) error) error, count, inMemory int, yield func(mcbp.Frame) error) error {
+	if count < 0 || count > trustedChanges {
+		if err := replay(func(mcbp.Frame) error { return nil }); err != nil {
+			return err
+		}
+	}
 	last, outdated := make(map[keyHash]int, min(count, inMemory)), make([]byte, count/8+1) // a bit for each change
 	note := func(key keyHash, at int) error {
 		if before, seen := last[key]; seen {

@@ -71,8 +71,13 @@ func (ms *Members) SetAccess(access func(cluster.Node) kv.Endpoint) { ms.access.
 // EndpointOf returns the endpoint of a node, which need not be a member.
 func (ms *Members) EndpointOf(node cluster.Node) kv.Endpoint { return (*ms.access.Load())(node) }
 
-// Check refuses a node that could never be connected to, or lacks an agent that it needs.
+// Check refuses a node that could never be connected to, lacks an agent that it needs, or has a new
+// text that [settings.CheckNodeTexts] doesn't allow.
 func (ms *Members) Check(node cluster.Node) error {
+	stored, _ := ms.Member(node.Name)
+	if err := settings.CheckNodeTexts(stored.Node, node); err != nil {
+		return err
+	}
 	if err := ms.checkAgent(node); err != nil {
 		return err
 	}
@@ -429,7 +434,7 @@ func (ms *Members) Load(ctx context.Context, buckets *store.Buckets) error {
 		}
 		missing, changed := doc.Diff(configured, ms.keepRemoved)
 		for _, node := range missing {
-			if err := CheckNewName(node.Name); err != nil {
+			if err := settings.CheckNodeTexts(cluster.Node{}, node); err != nil {
 				return fmt.Errorf("rebalance: Config.Nodes: %w", err)
 			}
 			doc.Members = append(doc.Members, cluster.Member{Node: node, Membership: cluster.Active})
@@ -438,6 +443,9 @@ func (ms *Members) Load(ctx context.Context, buckets *store.Buckets) error {
 		for _, node := range changed {
 			changes = append(changes, fmt.Sprintf("%s: %s %s weight %d %s", node.Name, node.Addr, node.Group, node.Weight, node.Agent))
 			i := doc.index(node.Name)
+			if err := settings.CheckNodeTexts(doc.Members[i].Node, node); err != nil {
+				return fmt.Errorf("rebalance: Config.Nodes: %w", err)
+			}
 			if was := doc.Members[i].Node; was.Addr != node.Addr {
 				doc.AbandonEngine(was, docs)
 			}

@@ -182,7 +182,7 @@ func checkTakeOver(config cluster.BucketConfig) error {
 		return fmt.Errorf("%w: a node has documents in bucket %q: create the bucket without max_ttl, and then edit it",
 			cluster.ErrInvalidSetting, config.Name)
 	}
-	return nil
+	return settings.CheckNewDirectory(config.Directory)
 }
 
 // find returns the members that serve the bucket without a manager, and have documents in it. It

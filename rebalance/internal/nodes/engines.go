@@ -305,6 +305,9 @@ func (e *Engines) Load(ctx context.Context) error {
 		was := known.Name
 		known.Name = cmp.Or(e.name, was, "cluster-"+known.UUID[:min(8, len(known.UUID))])
 		if revision == 0 || known.Name != was {
+			if err := settings.CheckClusterName(known.Name); err != nil {
+				return fmt.Errorf("rebalance: Config.Name: %w", err)
+			}
 			_, err = catalog.WriteJSON(ctx, e.store, identityKey, known, revision)
 		}
 		if err == nil {

@@ -333,6 +333,9 @@ func (p Published) Version() store.Version {
 // the node at an address.
 func (p Published) Document(name func(addr string) (string, error)) (doc store.BucketDoc, err error) {
 	table := p.VBuckets
+	if table.Replicas < 0 || table.Replicas > vbmap.MaxReplicas { // each chain is later padded to this number
+		return doc, fmt.Errorf("the map states %d replicas, must be 0 to %d", table.Replicas, vbmap.MaxReplicas)
+	}
 	doc = store.BucketDoc{Name: p.Name, UUID: p.UUID, VBuckets: len(table.Map), Replicas: table.Replicas}
 	for _, addr := range table.Servers {
 		server, err := name(addr)

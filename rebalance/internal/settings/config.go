@@ -208,13 +208,13 @@ func WrongBucketSize(b cluster.BucketConfig) error {
 	return WrongKey{Key: "vbuckets", Value: strconv.Itoa(b.VBuckets), Allowed: UsualVBuckets, counts: true}.in(b)
 }
 
-// CheckNewBucket rejects a bucket name that Couchbase's engine doesn't accept. Don't apply it to
-// existing buckets, which may have been created on nodes that allow more names.
+// CheckNewBucket rejects a name or a directory that Couchbase's engine doesn't accept. Don't apply
+// it to existing buckets, which may have been created on nodes that allow more.
 func CheckNewBucket(b cluster.BucketConfig) error {
 	if err := kv.CheckBucketName(b.Name); err != nil {
 		return invalidSetting(fmt.Sprintf("bucket %q: %v", b.Name, err))
 	}
-	return nil
+	return CheckNewDirectory(b.Directory)
 }
 
 // NoAgent returns the error for a node that needs an agent. Without one, nothing could stop a
@@ -301,11 +301,13 @@ func checkManagement(m cluster.Management, encrypted bool) error {
 			return wrong("Advertise", fmt.Errorf("is missing: clients cannot connect to %q", m.Listen))
 		}
 	}
-	if err := checkAdvertised(m.Advertise); err != nil {
-		return wrong("Advertise", err)
-	}
-	if err := checkAdvertised(m.External); err != nil {
-		return wrong("External", err)
+	for _, advertised := range []struct{ field, addr string }{{"Advertise", m.Advertise}, {"External", m.External}} {
+		if why := textProblem(advertised.addr, maxAddress); why != "" {
+			return wrong(advertised.field, errors.New(why))
+		}
+		if err := checkAdvertised(advertised.addr); err != nil {
+			return wrong(advertised.field, err)
+		}
 	}
 	return nil
 }

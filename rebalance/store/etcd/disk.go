@@ -213,6 +213,10 @@ func encode(c store.Change) string {
 	return b.String()
 }
 
+// maxInflated bounds a value after decompression, in bytes. Damaged data could expand a
+// thousandfold, while the largest real documents have a few MiB.
+const maxInflated = 96 << 20
+
 func decode(value string) (entry store.Entry, err error) {
 	number, rest, ok := strings.Cut(value, " ")
 	if !ok {
@@ -224,7 +228,10 @@ func decode(value string) (entry store.Entry, err error) {
 	}
 	entry.Value = []byte(rest)
 	if compressed {
-		entry.Value, err = io.ReadAll(flate.NewReader(strings.NewReader(rest)))
+		entry.Value, err = io.ReadAll(io.LimitReader(flate.NewReader(strings.NewReader(rest)), maxInflated+1))
+	}
+	if len(entry.Value) > maxInflated {
+		return store.Entry{}, fmt.Errorf("it expands to more than %d bytes", maxInflated)
 	}
 	return entry, err
 }

@@ -6,6 +6,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"os"
 	"path/filepath"
 	"slices"
@@ -200,7 +201,7 @@ func (j *Job) fetchSettings(ctx context.Context) (s *settings, storeBackup []byt
 		err = j.Manager.Backup(ctx, &text)
 	}
 	if err == nil {
-		s.Users, err = usersIn(ctx, text.Bytes())
+		s.Users, err = usersIn(ctx, bytes.NewReader(text.Bytes()))
 	}
 	return s, text.Bytes(), err
 }
@@ -219,10 +220,10 @@ func settingsIn(status client.Status) *settings {
 
 // usersIn extracts the user accounts from a backup of the manager's store. It does so by restoring
 // the backup into memory, so success also proves that the backup can be restored.
-func usersIn(ctx context.Context, storeBackup []byte) (accounts []byte, err error) {
+func usersIn(ctx context.Context, storeBackup io.Reader) (accounts []byte, err error) {
 	restored := store.NewMemory()
 	defer func() { _ = restored.Close() }() // it is in memory
-	if err := store.Restore(ctx, bytes.NewReader(storeBackup), restored); err != nil {
+	if err := store.Restore(ctx, storeBackup, restored); err != nil {
 		return nil, err
 	}
 	if accounts, _, err = restored.Get(ctx, users.Name); errors.Is(err, store.ErrNotFound) {

@@ -161,11 +161,12 @@ func onlyUnfinished(ctx context.Context, folder string) bool {
 }
 
 func checkStore(ctx context.Context, path string) error {
-	text, err := os.ReadFile(path)
+	file, err := os.Open(path)
 	if err != nil {
 		return err
 	}
-	if _, err := usersIn(ctx, text); err != nil {
+	defer func() { _ = file.Close() }() // it was only read
+	if _, err := usersIn(ctx, file); err != nil {
 		return fmt.Errorf("%s: %w", path, err)
 	}
 	return nil

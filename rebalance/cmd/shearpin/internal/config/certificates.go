@@ -10,6 +10,7 @@ import (
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/textfile"
+	"github.com/shearpin/shearpin/rebalance/internal/util/boundedfile"
 	"github.com/shearpin/shearpin/rebalance/internal/util/certchain"
 )
 
@@ -107,7 +108,7 @@ func (c *Config) certificates(name string) (all []*x509.Certificate) {
 	if name == "" {
 		return nil
 	}
-	rest, err := textfile.Bytes(c.Resolve(name), maxFile)
+	rest, err := boundedfile.Read(c.Resolve(name), maxFile)
 	if err == nil {
 		rest, err = textfile.Decode(rest)
 	}

@@ -14,6 +14,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
 	"github.com/shearpin/shearpin/rebalance/internal/nodes"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/transport"
+	"github.com/shearpin/shearpin/rebalance/internal/settings"
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
@@ -76,13 +77,15 @@ func (ck *checker) password() {
 	}
 }
 
-// bucketNames warns about configured buckets whose names aren't allowed for new buckets. This is
-// only a warning because the bucket may exist already on embedded nodes, which still open such a
-// bucket.
+// bucketNames warns about configured buckets whose names or directories aren't allowed for new
+// buckets. This is only a warning, because the bucket may exist already.
 func (ck *checker) bucketNames() {
 	for i, b := range ck.c.Buckets {
 		if err := kv.CheckBucketName(b.Name); err != nil && b.Name != "" {
 			ck.warnf(fmt.Sprintf("buckets[%d].name", i), "%v, unless the bucket exists", err)
+		}
+		if err := settings.CheckNewDirectory(b.Directory); err != nil {
+			ck.warnf(fmt.Sprintf("buckets[%d].directory", i), "%v; this is only allowed if the bucket exists", err)
 		}
 	}
 }
@@ -220,17 +223,20 @@ func (ck *checker) store() {
 	}
 }
 
-// newNames records a validation error for each configured node whose name the manager would reject
-// when adding the node. Nodes that are already in the store aren't going to be added, so their
-// names aren't checked.
+// newNames records a validation error for each configured node that the manager would refuse to add
+// or change, because of its name or another of its texts. What is already stored isn't checked.
 func (ck *checker) newNames(kept store.Store) {
 	doc, _, err := catalog.NewMembers(rebalance.Config{Store: kept}).Read(context.Background())
 	if !ck.noError("store", err) {
 		return
 	}
 	for i, n := range ck.c.nodes() {
-		missing, _ := doc.Diff([]rebalance.Node{n}, true)
-		if err := catalog.CheckNewName(n.Name); err != nil && len(missing) > 0 {
+		var stored rebalance.Node
+		if at, err := doc.Known(n.Name); err == nil {
+			stored = doc.Members[at].Node
+		}
+		missing, changed := doc.Diff([]rebalance.Node{n}, true)
+		if err := settings.CheckNodeTexts(stored, n); err != nil && len(missing)+len(changed) > 0 {
 			ck.errorf(fmt.Sprintf("nodes[%d].name", i), "%v", err)
 		}
 	}

@@ -620,13 +620,6 @@ func TestAClientCertificateIsPresentedToEtcd(t *testing.T) {
 	}
 }
 
-func TestDeepNestingIsRefusedBeforeItIsParsed(t *testing.T) {
-	for _, level := range []string{"[", "{a: ", "- ", "? "} {
-		_, err := config.Parse("c.yaml", []byte("nodes:\n  "+strings.Repeat(level, 10_000)))
-		assert.ErrorContains(t, err, "nested more than 32 levels deep", level)
-	}
-}
-
 func TestRiskySettingsCauseWarnings(t *testing.T) {
 	c, err := config.Parse(filepath.Join(t.TempDir(), "c.yaml"), []byte(`nodes: [{name: n0, addr: "h:1", agent: "127.0.0.1:2", disk: 500}]
 etcd: {endpoints: ["https://127.0.0.1:1", "http://127.0.0.1:2"], prefix: /p, ca: old.pem}

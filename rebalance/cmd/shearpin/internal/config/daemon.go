@@ -11,6 +11,7 @@ import (
 
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/daemon"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/textfile"
+	"github.com/shearpin/shearpin/rebalance/internal/util/boundedfile"
 	"github.com/shearpin/shearpin/rebalance/internal/util/loopback"
 )
 
@@ -112,7 +113,7 @@ func (a *Agent) checkEnginePEM(ck *checker, c *daemon.Config) {
 		if info, err := os.Stat(path); err != nil || !info.Mode().IsRegular() {
 			continue
 		}
-		if text, err := textfile.Bytes(path, maxCertificate); err == nil {
+		if text, err := boundedfile.Read(path, maxCertificate); err == nil {
 			if err := daemon.CheckPEM(text, field == "daemon.key"); err != nil {
 				report(field, "the engine can't parse %s: %v", path, err)
 			}

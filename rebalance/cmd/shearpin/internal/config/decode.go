@@ -14,7 +14,6 @@ import (
 
 	"github.com/goccy/go-yaml"
 	"github.com/goccy/go-yaml/ast"
-	"github.com/goccy/go-yaml/lexer"
 	"github.com/goccy/go-yaml/parser"
 	"github.com/goccy/go-yaml/token"
 
@@ -34,7 +33,7 @@ type decoder struct {
 
 // read decodes the content of a configuration file into a struct, which must be passed by pointer.
 // It returns false if the content isn't a usable YAML document at all. Errors in individual fields
-// are recorded, but don't make it return false.
+// are recorded, but only make it return false if there are more than [maxFieldErrors].
 func (d *decoder) read(data []byte, to any) bool {
 	text, err := textfile.Decode(data)
 	if at, ok := errors.AsType[*textfile.Error](err); ok {
@@ -42,11 +41,9 @@ func (d *decoder) read(data []byte, to any) bool {
 		return false
 	}
 	into := reflect.ValueOf(to).Elem()
-	tokens := lexer.Tokenize(string(normaliseSpaces(text)))
-	if at := tooDeep(tokens); at != nil {
-		d.errors = Errors{
-			{File: d.file, Line: at.Line, Column: at.Column, Why: fmt.Sprintf("is nested more than %d levels deep", maxDepth)},
-		}
+	tokens, wrong := tokenise(d.file, normaliseSpaces(text))
+	if wrong != nil {
+		d.errors = wrong
 		return false
 	}
 	file, err := parser.Parse(tokens, 0)
@@ -66,42 +63,12 @@ func (d *decoder) read(data []byte, to any) bool {
 		return false
 	case 1:
 		d.value("", bodies[0], into)
-		return !slices.ContainsFunc(d.errors, func(e *Error) bool { return e.Field == "" })
+		isUnusable := slices.ContainsFunc(d.errors, func(e *Error) bool { return e.Field == "" })
+		return !isUnusable && len(d.errors) <= maxFieldErrors
 	default:
 		d.fail("", bodies[1], "must be a single document; this is the second")
 		return false
 	}
-}
-
-// maxDepth bounds how deeply lists and mappings are nested. The parser's memory grows with the
-// square of the depth.
-const maxDepth = 32
-
-// tooDeep returns where the nesting exceeds maxDepth, or nil.
-func tooDeep(tokens token.Tokens) *token.Position {
-	brackets := 0
-	var indents []int // the columns of the open blocks
-	for _, t := range tokens {
-		switch t.Type {
-		case token.SequenceStartType, token.MappingStartType:
-			brackets++
-		case token.SequenceEndType, token.MappingEndType:
-			brackets = max(0, brackets-1)
-		case token.SequenceEntryType, token.MappingKeyType, token.MappingValueType:
-			if brackets > 0 {
-				break
-			}
-			column := t.Position.Column
-			if t.Type == token.MappingValueType && t.Prev != nil {
-				column = t.Prev.Position.Column // the key's column
-			}
-			indents = append(slices.DeleteFunc(indents, func(open int) bool { return open >= column }), column)
-		}
-		if brackets+len(indents) > maxDepth {
-			return t.Position
-		}
-	}
-	return nil
 }
 
 var quoted = regexp.MustCompile(`"[^"]*"|'[^']{2,}'`)

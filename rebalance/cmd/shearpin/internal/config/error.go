@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+
+	"github.com/shearpin/shearpin/rebalance/internal/util/printable"
 )
 
 // Error is one error in a file.
@@ -27,16 +29,22 @@ func (e *Error) Error() string {
 	if e.Field != "" {
 		where += ": " + e.Field
 	}
-	return where + ": " + e.Why
+	return printable.Line(where + ": " + e.Why) // keys and values come from the file
 }
 
 // Errors lists all errors in a file, ordered by position.
 type Errors []*Error
 
+// shownErrors is how many errors the text of [Errors] lists.
+const shownErrors = 50
+
 func (e Errors) Error() string {
-	texts := make([]string, len(e))
-	for i, one := range e {
-		texts[i] = one.Error()
+	var texts []string
+	for _, one := range e[:min(len(e), shownErrors)] {
+		texts = append(texts, one.Error())
+	}
+	if more := len(e) - shownErrors; more > 0 {
+		texts = append(texts, fmt.Sprintf("and %d more", more))
 	}
 	return strings.Join(texts, "\n")
 }

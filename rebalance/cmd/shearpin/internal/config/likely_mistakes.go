@@ -8,7 +8,7 @@ import (
 	"strings"
 
 	"github.com/shearpin/shearpin/rebalance"
-	"github.com/shearpin/shearpin/rebalance/internal/catalog"
+	"github.com/shearpin/shearpin/rebalance/internal/settings"
 	"github.com/shearpin/shearpin/rebalance/internal/util/loopback"
 )
 
@@ -24,7 +24,7 @@ func SuspectSettings(n rebalance.Node, others []rebalance.Node) (suspects []Susp
 	addf := func(key, format string, args ...any) {
 		suspects = append(suspects, SuspectSetting{key, fmt.Sprintf(format, args...)})
 	}
-	if err := catalog.CheckNewName(n.Name); err != nil {
+	if err := settings.CheckNodeTexts(rebalance.Node{}, n); err != nil {
 		addf("name", "%v", err)
 	}
 	host, _, _ := net.SplitHostPort(n.Addr) // a malformed address is reported elsewhere

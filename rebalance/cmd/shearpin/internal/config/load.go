@@ -9,8 +9,8 @@ import (
 
 	"github.com/goccy/go-yaml/token"
 
-	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/textfile"
 	"github.com/shearpin/shearpin/rebalance/internal/advice"
+	"github.com/shearpin/shearpin/rebalance/internal/util/boundedfile"
 )
 
 // Advice for when the configuration file is missing.
@@ -19,9 +19,6 @@ var (
 	adviceClient  = "say where the manager is, with --config FILE or --control SOCKET"
 	adviceAgent   = "name the agent's configuration with --config FILE; for an example, see docs/examples/agent.yaml"
 )
-
-// maxFile bounds the size of the file, in bytes.
-const maxFile = 1 << 20
 
 // Load reads and checks a configuration. Errors are returned as [Errors]. The files of passwords
 // and certificates are not read yet.
@@ -91,7 +88,7 @@ func withFiles[F any, P interface {
 // read reads and parses the configuration file of a manager or an agent. If the file doesn't exist,
 // the advice in ifMissing is appended to the error.
 func read[F any](path, ifMissing string, parse func(path string, data []byte) (*F, Errors)) (*F, Errors, error) {
-	data, err := textfile.Bytes(path, maxFile)
+	data, err := boundedfile.Read(path, maxFile)
 	if errors.Is(err, fs.ErrNotExist) {
 		err = fmt.Errorf("%w; %s", err, ifMissing)
 	}

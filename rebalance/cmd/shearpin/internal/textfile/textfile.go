@@ -9,12 +9,12 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"io"
-	"os"
 	"unicode/utf8"
 
 	"golang.org/x/text/encoding/unicode"
 	"golang.org/x/text/transform"
+
+	"github.com/shearpin/shearpin/rebalance/internal/util/boundedfile"
 )
 
 // Error says where a text is unreadable. It never quotes the text, which may be secret.
@@ -30,7 +30,7 @@ func (e *Error) Error() string {
 
 // Read reads a file of at most limit bytes.
 func Read(path string, limit int64) ([]byte, error) {
-	data, err := Bytes(path, limit)
+	data, err := boundedfile.Read(path, limit)
 	if err != nil {
 		return nil, err
 	}
@@ -39,23 +39,6 @@ func Read(path string, limit int64) ([]byte, error) {
 		return nil, fmt.Errorf("%s: %w", path, err)
 	}
 	return text, nil
-}
-
-// Bytes is like [Read], but doesn't decode the text.
-func Bytes(path string, limit int64) ([]byte, error) {
-	file, err := os.Open(path)
-	if err != nil {
-		return nil, err
-	}
-	defer func() { _ = file.Close() }() // opened for reading only
-	data, err := io.ReadAll(io.LimitReader(file, limit+1))
-	if err != nil {
-		return nil, err
-	}
-	if int64(len(data)) > limit {
-		return nil, fmt.Errorf("%s: is larger than %d bytes", path, limit)
-	}
-	return data, nil
 }
 
 // Decode converts data to UTF-8 without a byte-order mark. Its errors are [*Error].

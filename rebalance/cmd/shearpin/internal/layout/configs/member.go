@@ -2,11 +2,12 @@ package configs
 
 import (
 	"fmt"
-	"os"
 	"path/filepath"
 	"strings"
 
 	"github.com/goccy/go-yaml"
+
+	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/config"
 )
 
 // The keys of etcd.yaml that etcd only reads when a member starts without data.
@@ -29,7 +30,7 @@ type Member struct {
 // ReadMember reads etcd.yaml in a machine's folder.
 func ReadMember(dir string) (Member, error) {
 	m := Member{path: filepath.Join(dir, "etcd.yaml")}
-	text, err := os.ReadFile(m.path)
+	text, err := config.ReadYAML(m.path)
 	if err != nil {
 		return m, err
 	}

@@ -4,13 +4,13 @@ import (
 	"bytes"
 	"errors"
 	"fmt"
-	"os"
 	"reflect"
 	"slices"
 	"strings"
 
 	"github.com/goccy/go-yaml"
 
+	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/config"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/layout"
 )
 
@@ -64,7 +64,7 @@ func mergeNodes(has, want any, names []string) (merged []any) {
 // edit replaces top-level keys of a YAML file, and removes those whose new value is nil. It only
 // writes the file if the new text parses to the intended values.
 func edit(path string, changes func(has yaml.MapSlice) yaml.MapSlice) error {
-	old, err := os.ReadFile(path)
+	old, err := config.ReadYAML(path)
 	if err != nil {
 		return err
 	}

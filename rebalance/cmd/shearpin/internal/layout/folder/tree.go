@@ -122,6 +122,9 @@ func readArchive(packed []byte) (tree, error) {
 		} else if err != nil {
 			return nil, err
 		}
+		if header.Size > int64(len(packed)) { // the reader would fill the holes of a sparse file
+			return nil, fmt.Errorf("%q is larger than the archive that holds it", header.Name)
+		}
 		content, err := io.ReadAll(archive)
 		if err != nil {
 			return nil, err
