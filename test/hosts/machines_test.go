@@ -105,6 +105,15 @@ func (c *busyCluster) requireUpgraded() {
 
 func TestAClusterOfFormat1IsUpgradedAndReplaced(t *testing.T) {
 	c := newReleased(t)
+	c.step("the releases in between are skipped by hand", func(*deployment) {
+		for _, h := range c.hosts {
+			h.run("systemctl stop shearpin shearpin-agent")
+		}
+		for _, h := range c.hosts {
+			c.run(`cp shearpin_new.deb "$1/root/root/"`, h.dir)
+			h.run("dpkg --force-confold -i shearpin_new.deb; systemctl start shearpin-agent shearpin")
+		}
+	})
 	c.runbook("Upgrade Shearpin", "", noTrouble)
 	c.requireUpgraded()
 	c.replaceCAs()

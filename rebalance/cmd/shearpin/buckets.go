@@ -63,7 +63,6 @@ type bucketsCreateCommand struct {
 	VBuckets  int          `name:"vbuckets" default:"1024" help:"Number of vbuckets; cannot be changed later (${default})."`
 	Replicas  *int         `placeholder:"N" help:"Number of replicas, 0 to 3. Default: 2 for a persistent bucket in a cluster of three or more nodes, and otherwise 1."`
 	Quota     config.Quota `placeholder:"SIZE" help:"Memory quota per node, such as 512MiB or 2GiB (256MiB)."`
-	QuotaMiB  int64        `name:"quota-mib" hidden:"" help:"Like --quota, but in MiB."`
 	Directory string       `placeholder:"DIR" help:"Where each node stores the bucket, as a path on that node."`
 
 	Kind     rebalance.BucketKind `placeholder:"KIND" help:"persistent (default), or ephemeral: only in memory, so a restart empties a node's copies. Cannot be changed later."`
@@ -89,12 +88,6 @@ type bucketSettingFlags struct {
 func (c *bucketsCreateCommand) validate() error {
 	if c.VBuckets < 1 || c.VBuckets > 65535 {
 		return badFlag("--vbuckets", c.VBuckets, "must be 1 to 65535")
-	}
-	if c.QuotaMiB != 0 {
-		if c.Quota != 0 {
-			return badFlag("--quota-mib", c.QuotaMiB, "cannot be combined with --quota")
-		}
-		c.Quota = config.Quota(c.QuotaMiB << 20)
 	}
 	c.Quota = cmp.Or(c.Quota, 256<<20)
 	return c.managerFlags.validate()
@@ -138,7 +131,7 @@ func (c *bucketsCreateCommand) compare(existing rebalance.BucketStatus) error {
 		has, given := setting.OrDefault(existing), setting.In(c)
 		flag := "--" + strings.ReplaceAll(setting.Name, "_", "-")
 		switch {
-		case setting.Name == settings.Quota && (c.QuotaMiB != 0 || slices.Contains(c.typed, flag)):
+		case setting.Name == settings.Quota && slices.Contains(c.typed, flag):
 			found.compare(setting.Name, config.Bytes(existing.QuotaBytes).String(), config.Bytes(c.Quota).String())
 		case flag == "--directory" && settings.GivenDirectory(has) == given:
 		case slices.Contains(c.typed, flag) && given != "" && (given != settings.Couchstore || has != ""):

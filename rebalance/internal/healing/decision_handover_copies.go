@@ -12,6 +12,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/insync"
 	"github.com/shearpin/shearpin/rebalance/internal/rebalancer"
 	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
+	"github.com/shearpin/shearpin/rebalance/internal/util/printable"
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
@@ -70,7 +71,7 @@ func (f *facts) leaveObstacles(name string) map[string]error {
 type activesLeftError int
 
 func (n activesLeftError) Error() string {
-	return fmt.Sprintf("the moves have ended with %s left", count(int(n), "active"))
+	return fmt.Sprintf("the moves have ended with %s left", printable.Count(int(n), "active"))
 }
 
 // leaveObstacle returns why a stopping node can't be removed from a bucket's map now, or nil. Its

@@ -12,6 +12,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/planner"
 	"github.com/shearpin/shearpin/rebalance/internal/rebalancer"
 	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
+	"github.com/shearpin/shearpin/rebalance/internal/util/printable"
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
@@ -252,7 +253,7 @@ func (d *decision) judgeGoal() {
 		}
 		if g.isTooSmallFor(b) {
 			d.askConsent(fmt.Errorf("bucket %q needs %d nodes for %s, but the list of wanted nodes has only %d",
-				b.Name, b.Replicas+1, count(b.Replicas, "replica"), len(g.Wanted)), "EditBucket with fewer Replicas")
+				b.Name, b.Replicas+1, printable.Count(b.Replicas, "replica"), len(g.Wanted)), "EditBucket with fewer Replicas")
 		}
 		if err := d.waits[b.Name]; err != nil {
 			d.waitf("the rebuild of %s is waiting: %v", b.Name, err)

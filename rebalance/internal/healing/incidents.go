@@ -12,14 +12,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
 	"github.com/shearpin/shearpin/rebalance/internal/findings"
 	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
+	"github.com/shearpin/shearpin/rebalance/internal/util/printable"
 )
-
-func count(n int, noun string) string {
-	if n == 1 {
-		return "1 " + noun
-	}
-	return fmt.Sprintf("%d %ss", n, noun)
-}
 
 // describeOutage describes how a node went down, and who observed it.
 func describeOutage(n node) string {
@@ -187,7 +181,7 @@ func recordFailover(h *catalog.Healing, p plan, seen []cluster.IncidentStep, f *
 		return
 	}
 	h.AddStep(i, f.At,
-		fmt.Sprintf("%s. The count is now %d, and the limit is %s", text, h.Count, count(f.Settings.MaxNodes, "automatic failover")))
+		fmt.Sprintf("%s. The count is now %d, and the limit is %s", text, h.Count, printable.Count(f.Settings.MaxNodes, "automatic failover")))
 	for _, name := range lists.Intersect(nodes, h.Leaving.Nodes) {
 		if len(catalog.InChains(named(f.Buckets, p.waiting.names()), []string{name})) > 0 {
 			continue // the node has to return before its removal can be finished
@@ -215,7 +209,7 @@ func outcome(r *cluster.FailoverReport, isHandover bool) string {
 			losses = append(losses, fmt.Sprintf("In %q, %s", b.Name, loss))
 		}
 	}
-	sentences := []string{"other nodes have taken over " + count(promoted, "vbucket")}
+	sentences := []string{"other nodes have taken over " + printable.Count(promoted, "vbucket")}
 	if isHandover && promoted == 0 {
 		sentences[0] = "the replicas on " + advice.And(r.Nodes) + " have left the map"
 	}
@@ -228,10 +222,10 @@ func outcome(r *cluster.FailoverReport, isHandover bool) string {
 			"Non-durable writes that %s accepted in the last 5 s before the outage, or during it, may be missing", advice.And(r.Nodes)))
 	}
 	if notDurable > 0 {
-		sentences = append(sentences, "Until there are replicas again, "+count(notDurable, "vbucket")+" cannot accept durable writes")
+		sentences = append(sentences, "Until there are replicas again, "+printable.Count(notDurable, "vbucket")+" cannot accept durable writes")
 	}
 	if r.Err != nil {
-		sentences = append(sentences, fmt.Sprintf("The failover is incomplete, with %s still to do: %v", count(left, "vbucket"), r.Err))
+		sentences = append(sentences, fmt.Sprintf("The failover is incomplete, with %s still to do: %v", printable.Count(left, "vbucket"), r.Err))
 	}
 	return strings.Join(sentences, ". ")
 }
@@ -250,7 +244,7 @@ func (f *facts) rebuildResult() string {
 		}
 	}
 	if short > 0 {
-		return "too few nodes are left for the replicas of " + count(short, "vbucket")
+		return "too few nodes are left for the replicas of " + printable.Count(short, "vbucket")
 	}
 	if len(waiting) > 0 {
 		return "all vbuckets have their replicas again, except in " + advice.Buckets(waiting)

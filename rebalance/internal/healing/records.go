@@ -12,6 +12,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
 	"github.com/shearpin/shearpin/rebalance/internal/planner"
 	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
+	"github.com/shearpin/shearpin/rebalance/internal/util/printable"
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
@@ -46,7 +47,7 @@ func recordEnd(h *catalog.Healing, s *step, r *cluster.Report, last failure, now
 		h.EndRebuild(now, s.basis.rebuildResult())
 	case r == nil: // the step has failed before its rebalance started, and is retried soon
 	case r.Outcome == cluster.Complete: // the next decision finds out whether there is more to build
-		h.AddFailoverStep(now, fmt.Sprintf("rebalance %s has built replicas for %s", r.ID, count(r.Moves, "vbucket")))
+		h.AddFailoverStep(now, fmt.Sprintf("rebalance %s has built replicas for %s", r.ID, printable.Count(r.Moves, "vbucket")))
 		if s.skipsFailed && last.cause != nil {
 			h.AddFailoverStep(now, fmt.Sprintf("any replicas that are still missing will be tried again: %v", last.cause))
 		}
@@ -109,7 +110,7 @@ func exceptInDoubt(r *cluster.Report) string {
 	if skipped == 0 {
 		return ""
 	}
-	return fmt.Sprintf(", except for %s whose %v", count(skipped, "vbucket"), cluster.ErrCopiesInDoubt)
+	return fmt.Sprintf(", except for %s whose %v", printable.Count(skipped, "vbucket"), cluster.ErrCopiesInDoubt)
 }
 
 // recordAddBack adds entries to the timeline of a node's failover: that the node came back, which

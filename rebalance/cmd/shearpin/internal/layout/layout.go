@@ -36,7 +36,7 @@ type Cluster struct {
 	Daemon string `json:"daemon"`
 	Bucket string `json:"bucket"`
 	// BucketSettings are the first bucket's settings. They are only used when a configuration file
-	// is generated for a new manager. Releases before 0.6 ignore this field.
+	// is generated for a new manager.
 	BucketSettings BucketSettings `json:"bucket_settings,omitzero"`
 	// User is the login of managers and agents on all engines.
 	User string `json:"user"`
@@ -47,12 +47,12 @@ type Cluster struct {
 	// certificates cover them, but no configuration file uses them.
 	Addresses map[string][]string `json:"addresses,omitempty"`
 	// AddsBack means that the generated manager configurations turn on automatic add-back of
-	// failed-over nodes. It is false for clusters that were created by an earlier release, so that
-	// a manager that is added later behaves like the existing ones.
+	// failed-over nodes. It is false for a cluster whose managers were set up without it, so that a
+	// manager that is added later behaves like the existing ones.
 	AddsBack bool `json:"adds_back,omitempty"`
 	// HandsOver means that the generated manager configurations turn on handovers: a node is failed
-	// over gracefully before its engine shuts down. Like AddsBack, it is false for clusters that
-	// were created before the field existed, which was added in 0.9.
+	// over gracefully before its engine shuts down. Like AddsBack, it is false for a cluster whose
+	// managers were set up without them.
 	HandsOver bool `json:"hands_over,omitempty"`
 	// WatchesDisks means that the generated manager configurations have a disk_period, and Retries
 	// that they turn on the retry of failed rebalances. Both are false for clusters that were
