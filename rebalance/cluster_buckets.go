@@ -11,7 +11,6 @@ import (
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
-	"github.com/shearpin/shearpin/rebalance/internal/orchestrator"
 	"github.com/shearpin/shearpin/rebalance/internal/util/deep"
 	"github.com/shearpin/shearpin/rebalance/store"
 )
@@ -36,7 +35,7 @@ import (
 // settings.
 func (c *Cluster) CreateBucket(ctx context.Context, config BucketConfig) error {
 	return c.do(ctx, func(ctx context.Context) error {
-		return orchestrator.RetryWhileMembersChange(ctx, func(ctx context.Context) error {
+		return c.control.InTurn(ctx, func(ctx context.Context) error {
 			return c.control.CreateBucket(ctx, deep.Copy(config))
 		})
 	})
@@ -185,7 +184,7 @@ func (c *Cluster) Adopt(ctx context.Context, bucket string, options ...AdoptOpti
 		}
 	}
 	adopt := func(ctx context.Context) error { return c.control.Adopt(ctx, bucket, deep.Copy(a.without), a.disaster) }
-	return c.do(ctx, func(ctx context.Context) error { return orchestrator.RetryWhileMembersChange(ctx, adopt) })
+	return c.do(ctx, func(ctx context.Context) error { return c.control.InTurn(ctx, adopt) })
 }
 
 // IgnoreBucket declares that a bucket in [Status].UnknownBuckets is somebody else's. It is then no

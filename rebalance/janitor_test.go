@@ -131,7 +131,7 @@ func TestThePeriodicJanitorEnablesTrafficThatWasDisabled(t *testing.T) {
 		fc.world.mu.Unlock()
 		ops := fc.journal()
 		for range 2 {
-			report, err := fc.cluster.janitor.Run(t.Context(), janitor.Request{Reason: janitor.ReasonPeriodic})
+			report, err := fc.cluster.janitor.Run(t.Context(), janitor.Request{Mode: janitor.Check})
 			require.NoError(t, err)
 			require.NoError(t, report.Problem())
 			assert.Equal(t, []string{"n1"}, admittedNodes(ops()))

@@ -492,7 +492,7 @@ func TestHistory_17_NobodyReopensAStreamThatAMoveHasClosed(t *testing.T) {
 					env, cleaned := w.cluster, make(chan error, 1)
 					w.at(nth, func(ctx context.Context) error {
 						go func() {
-							_, err := env.janitor.Run(context.Background(), janitor.Request{Reason: janitor.ReasonDemand})
+							_, err := env.janitor.Run(context.Background(), janitor.Request{Mode: janitor.EnableTraffic})
 							cleaned <- err
 						}()
 						return after(ctx, time.Millisecond)

@@ -134,29 +134,45 @@ type process struct {
 	skipWait context.CancelFunc
 }
 
-// The values of [Request].Reason, which say why the janitor runs. With ReasonResume or
-// ReasonOutdated, it only does part of its usual work.
+// These values of [Request].Reason are used by several packages.
 const (
 	ReasonDemand   = "demand"
 	ReasonReturned = "node returned"
 	ReasonPeriodic = "periodic"
-	ReasonFailover = "failover"
-	// ReasonResume is for the janitor run of a manager that starts during a maintenance window.
-	// Such a run only resumes replication, and repairs nothing else.
-	ReasonResume = "maintenance"
-	// ReasonOutdated is for when a node comes back during a maintenance window or a rebalance. The
-	// node may still be serving vbuckets that were failed over or deleted while it was away. The
-	// janitor run stops it from serving them, and tries to complete pending flushes and deletions.
-	// It skips the repair of the buckets.
 	ReasonOutdated = "outdated copies"
 )
 
-// isRoutine reports whether runs with this reason may occur every few seconds. Such runs log less.
-func isRoutine(reason string) bool { return reason == ReasonPeriodic || reason == ReasonOutdated }
+// Mode says how much a run does. A run with a higher mode can serve the requests for lower ones.
+type Mode int8
+
+// The modes. The zero value is Repair.
+const (
+	// Demote is for when a node comes back during a maintenance window or a rebalance. The node may
+	// still be serving vbuckets that were failed over or deleted while it was away. The run stops
+	// it from serving them, and tries to complete pending flushes and deletions. It skips the
+	// repair of the buckets.
+	Demote Mode = iota - 4
+	// Resume is for a manager that starts during a maintenance window. The run resumes replication,
+	// and repairs nothing else.
+	Resume
+	// Check only repairs a bucket if a quick check finds a problem. It is for periodic runs.
+	Check
+	// AfterFailover is like Check, unless a caller waits or vbuckets have no active.
+	AfterFailover
+	// Repair repairs each bucket in full.
+	Repair
+	// EnableTraffic is like Repair, but also enables the traffic that somebody else has disabled.
+	EnableTraffic
+)
+
+// isRoutine reports whether runs with this mode may occur every few seconds. Such runs log less.
+func (m Mode) isRoutine() bool { return m == Check || m == Demote }
 
 // Request asks for a run. The answer is its report.
 type Request struct {
+	// Reason says why the janitor runs, for logs and reports.
 	Reason string
+	Mode   Mode
 	// Buckets are the buckets to check; nil means all.
 	Buckets []string
 	// Discard lists the nodes whose surplus copies may be deleted, even if they have changes that
@@ -193,7 +209,10 @@ type queuedRequest struct {
 	from actors.From
 }
 
-type runEnded struct{ report cluster.JanitorReport }
+type runEnded struct {
+	report cluster.JanitorReport
+	mode   Mode
+}
 
 func (p *process) HandleCall(c *actors.Context, from actors.From, msg any) error {
 	switch m := msg.(type) {
@@ -236,7 +255,7 @@ func (p *process) HandleInfo(c *actors.Context, msg any) error {
 	if len(p.interrupts) == 0 { // an interrupted run has not seen everything
 		p.Ended(m.report)
 	}
-	p.logEnd(c, m.report)
+	p.logEnd(c, m.report, m.mode)
 	p.Events.Publish(cluster.JanitorEnded{Report: m.report})
 	p.from.Reply(m.report)
 	p.from = nil
@@ -249,7 +268,7 @@ func (p *process) HandleInfo(c *actors.Context, msg any) error {
 }
 
 // logEnd logs the end of a run, as a warning if it could not repair everything.
-func (p *process) logEnd(c *actors.Context, report cluster.JanitorReport) {
+func (p *process) logEnd(c *actors.Context, report cluster.JanitorReport, mode Mode) {
 	problem := report.Problem()
 	fixes := report.Fixes()
 	level := slog.LevelInfo
@@ -258,7 +277,7 @@ func (p *process) logEnd(c *actors.Context, report cluster.JanitorReport) {
 		problem = errInterrupted
 	case problem != nil:
 		level = slog.LevelWarn
-	case fixes == 0 && isRoutine(report.Reason):
+	case fixes == 0 && mode.isRoutine():
 		level = slog.LevelDebug
 	}
 	p.log.Log(c.Ctx(), level, "janitor_done", "reason", report.Reason, "fixes", fixes, "err", problem)
@@ -273,7 +292,7 @@ func (p *process) next(c *actors.Context) {
 	p.from = &q.from
 	report := cluster.JanitorReport{Reason: q.call.Reason, Started: c.Clock().Now()}
 	level := slog.LevelInfo
-	if isRoutine(q.call.Reason) {
+	if q.call.Mode.isRoutine() {
 		level = slog.LevelDebug
 	}
 	p.log.Log(c.Ctx(), level, "janitor_started", "reason", q.call.Reason)
@@ -283,7 +302,7 @@ func (p *process) next(c *actors.Context) {
 	p.cancel = workercmd.Go(c, func(ctx context.Context) any {
 		defer skipWait()
 		report.Buckets = p.run(ctx, waiting, q.call)
-		return runEnded{report}
+		return runEnded{report, q.call.Mode}
 	})
 }
 
@@ -311,14 +330,14 @@ func (p *process) run(ctx, waiting context.Context, request Request) (reports []
 			p.Demoter.DemoteFailedOver(waiting, true)
 		}
 	})
-	if p.Polls && request.Buckets == nil && request.Reason != ReasonFailover {
+	if p.Polls && request.Buckets == nil && request.Mode != AfterFailover {
 		demoting.Go(func() { p.Unknown.Survey(ctx) })
 	}
 	buckets, work := request.Buckets, p.repair
 	switch {
-	case request.Reason == ReasonOutdated:
+	case request.Mode == Demote:
 		return nil
-	case request.Reason == ReasonResume:
+	case request.Mode == Resume:
 		buckets, work = nil, p.resume
 	case buckets == nil:
 		p.Standalone.takeAll(ctx)
@@ -338,9 +357,9 @@ func (p *process) repair(ctx context.Context, request Request, bucket string, aw
 	// A full repair starts a new epoch, which costs a write to the store even if nothing is wrong.
 	// So the janitor's periodic runs first check whether there is anything to repair.
 	options := repair.Options{
-		OnlyIfNeeded: request.Reason == ReasonPeriodic, Discard: request.Discard, MustSave: request.MustSave, AwaitStart: awaitStart,
+		OnlyIfNeeded: request.Mode == Check, Discard: request.Discard, MustSave: request.MustSave, AwaitStart: awaitStart,
 	}
-	if request.Reason == ReasonFailover && request.Unattended {
+	if request.Mode == AfterFailover && request.Unattended {
 		// After a failover, the rebuild of the replicas waits for the janitor. To save time, only
 		// repair the bucket if a quick check finds a problem. But always repair it if some vbuckets
 		// have no active, because the quick check doesn't report those as lost.
@@ -355,11 +374,11 @@ func (p *process) repair(ctx context.Context, request Request, bucket string, aw
 	}
 	if request.Unattended {
 		options.ConnectTimeout = connectTimeout
-	} else if request.Reason == ReasonDemand {
+	} else if request.Mode == EnableTraffic {
 		options.ConnectTimeout = commandConnectTimeout
 		p.forgetAdmissions(ctx, bucket)
 	}
-	if doc, err := p.Buckets.Look(ctx, bucket); err == nil && request.Reason == ReasonPeriodic {
+	if doc, err := p.Buckets.Look(ctx, bucket); err == nil && request.Mode == Check {
 		// One node is enough to notice a rival while there is nothing to repair. A repair asks all
 		// of them before it changes anything, and reports the hold that either check has caused.
 		_ = p.Staleness.CheckForRival(ctx, bucket, doc.Servers[:min(1, len(doc.Servers))])

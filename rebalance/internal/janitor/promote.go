@@ -148,7 +148,7 @@ func (j *Janitor) currentHold(ctx context.Context, bucket string, vb uint16) (he
 }
 
 func (j *Janitor) repairNow(ctx context.Context, bucket string) (cluster.JanitorBucketReport, error) {
-	report, err := j.Run(ctx, Request{Reason: ReasonDemand, Buckets: []string{bucket}})
+	report, err := j.Run(ctx, Request{Reason: ReasonDemand, Mode: EnableTraffic, Buckets: []string{bucket}})
 	for _, b := range report.Buckets {
 		if b.Name == bucket {
 			return b, err

@@ -9,7 +9,6 @@ import (
 	"math/bits"
 	"slices"
 	"strings"
-	"sync"
 	"time"
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
@@ -25,9 +24,6 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// errBucketBeingCreated makes a request start over: see [RetryWhileMembersChange].
-var errBucketBeingCreated = fmt.Errorf("%w: a bucket is being created", cluster.ErrMembersChanging)
-
 // createBucket creates a bucket. The bucket exists once its document is stored: from then on the
 // janitor completes what is missing. If the call fails before that, a second call repeats the
 // steps.
@@ -38,13 +34,11 @@ func (c *Control) createBucket(ctx context.Context, config cluster.BucketConfig)
 	if err := c.Creator.CheckUnused(ctx, config.Name); err != nil {
 		return err
 	}
-	var counted int32
-	markUnready := func() { counted = 1; c.unreadyBuckets.Add(1) }
-	markReady := sync.OnceFunc(func() { c.unreadyBuckets.Add(-counted) })
-	defer markReady()
+	turn := c.NewBucket()
+	defer turn.End()
 	taken, err := c.Janitor.Standalone.TakeOrConfigure(ctx, config)
 	if err == nil && !taken {
-		err = c.createEverywhere(ctx, config, markUnready)
+		err = c.createEverywhere(ctx, config, turn)
 	}
 	if err != nil {
 		return err
@@ -62,8 +56,8 @@ func (c *Control) createBucket(ctx context.Context, config cluster.BucketConfig)
 		}
 		c.sendEdit(ctx, doc, cluster.BucketEdit{BucketSettings: config.BucketSettings})
 	}
-	problem, err := c.repairChanged(ctx, reasonCreated, config.Name)
-	markReady()
+	problem, err := c.RepairBucket(ctx, "bucket created", config.Name)
+	turn.End()
 	if errors.Is(err, cluster.ErrRebalanceRunning) || errors.Is(err, cluster.ErrFailoverRunning) {
 		return fmt.Errorf("bucket %q has been created, but is not ready yet, because %w", config.Name, err)
 	}
@@ -81,9 +75,8 @@ func (c *Control) createBucket(ctx context.Context, config cluster.BucketConfig)
 }
 
 // createEverywhere creates a bucket on all active members, and then stores it. If it fails before
-// the bucket is stored, it deletes the bucket from the nodes that didn't have it before. It calls
-// beforeStoring just before [Control.storeNewBucket].
-func (c *Control) createEverywhere(ctx context.Context, config cluster.BucketConfig, beforeStoring func()) (err error) {
+// the bucket is stored, it deletes the bucket from the nodes that didn't have it before.
+func (c *Control) createEverywhere(ctx context.Context, config cluster.BucketConfig, turn *NewBucket) (err error) {
 	if config.VBuckets > settings.MaxVBuckets {
 		return settings.WrongBucketSize(config)
 	}
@@ -153,11 +146,14 @@ func (c *Control) createEverywhere(ctx context.Context, config cluster.BucketCon
 	if err != nil {
 		return err
 	}
-	beforeStoring()
-	doc, err := c.storeNewBucket(ctx, config, store.BucketDoc{
+	doc := store.BucketDoc{
 		Collections: collections, Name: config.Name, UUID: nodes.NewUUID(),
 		VBuckets: config.VBuckets, Replicas: config.Replicas, Servers: names, Map: first,
 		Clients: c.Publisher.Clients(ctx, config.Name, nil, names),
+	}
+	err = turn.Store(ctx, func() (err error) {
+		doc, err = c.storeNewBucket(ctx, config, doc)
+		return err
 	})
 	if err != nil {
 		return err
@@ -176,34 +172,15 @@ func (c *Control) checkServers(ctx context.Context, servers []string) error {
 	return err
 }
 
-// storeNewBucket stores a bucket if its servers are still active members. It holds a lock from the
-// check to the write, so that no server can be removed in between: see [Control.awaitNewBuckets].
+// storeNewBucket stores a bucket if its servers are still active members.
 func (c *Control) storeNewBucket(ctx context.Context, config cluster.BucketConfig, doc store.BucketDoc) (store.BucketDoc, error) {
-	done, err := c.storingBucket.Take(ctx, "", "")
-	if err != nil {
-		return doc, err
-	}
-	defer done()
-	if err := c.checkServers(ctx, doc.Servers); err != nil {
+	if _, err := c.Members.TargetNodes(doc.Servers); err != nil {
 		return doc, err
 	}
 	if err := c.Creator.SaveConfig(ctx, config); err != nil {
 		return doc, err
 	}
 	return c.Buckets.Create(ctx, doc)
-}
-
-// awaitNewBuckets waits for any running call of [Control.storeNewBucket], so that the caller can't
-// overlook a new bucket on a node that it is about to remove.
-//
-// The caller must be a running operation, such as a rebalance. Later calls of storeNewBucket then
-// fail until the operation ends.
-func (c *Control) awaitNewBuckets(ctx context.Context) error {
-	done, err := c.storingBucket.Take(ctx, "", "")
-	if err == nil {
-		done()
-	}
-	return err
 }
 
 // CreateBucket implements Cluster.CreateBucket.

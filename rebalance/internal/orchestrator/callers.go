@@ -7,11 +7,13 @@ import (
 )
 
 // callers holds the objects that the orchestrator's state machine only refers to by ID: the callers
-// that wait for an answer, and the operations that have not started.
+// that wait for an answer, the operations that have not started, and the calls inside an
+// [urgentCall].
 type callers struct {
 	last       int
 	waiting    map[int]actors.From
 	operations map[int]operationCall
+	urgent     map[int]any
 }
 
 type (
@@ -32,7 +34,7 @@ type (
 )
 
 func newCallers() *callers {
-	return &callers{waiting: map[int]actors.From{}, operations: map[int]operationCall{}}
+	return &callers{waiting: map[int]actors.From{}, operations: map[int]operationCall{}, urgent: map[int]any{}}
 }
 
 // add returns a new ID for a caller.
@@ -60,6 +62,14 @@ func (cs *callers) begin(c *actors.Context, op operation, prepare func(context.C
 		value, err := work(ctx)
 		return operationEnded{op, value, err}
 	})
+}
+
+// takeUrgent forgets the caller of an [urgentCall], and returns it with its call.
+func (cs *callers) takeUrgent(id int) (actors.From, any) {
+	from, call := cs.waiting[id], cs.urgent[id]
+	delete(cs.waiting, id)
+	delete(cs.urgent, id)
+	return from, call
 }
 
 // answer answers a caller. It returns false if no caller waits.

@@ -45,7 +45,7 @@ func (c *Control) FinishTakeovers(ctx context.Context) error {
 }
 
 func (o *orchestrator) handleClose(c *actors.Context, from actors.From) {
-	o.isClosing = true
+	o.machine.isClosing = true
 	if o.run == nil || o.run.over || o.run.isSuspended {
 		from.Reply(o.run != nil)
 		return
@@ -61,7 +61,7 @@ func (o *orchestrator) suspends(report cluster.Report) bool {
 		from.Reply(true)
 	}
 	o.closers = nil
-	if o.isClosing && report.Outcome == cluster.Stopped && o.machine.state != cluster.Stopping {
+	if o.machine.isClosing && report.Outcome == cluster.Stopped && o.machine.state != cluster.Stopping {
 		o.run.isSuspended = true
 	}
 	return o.run.isSuspended

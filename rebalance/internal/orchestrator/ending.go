@@ -149,7 +149,7 @@ func (o *orchestrator) announceEnd(c *actors.Context, report cluster.Report) {
 	if request.Kind.Resumes() {
 		o.considerRetry(c, request, report)
 	}
-	o.handleDeferred(c)
+	o.perform(c, o.machine.endYield())
 }
 
 func (o *orchestrator) logEnd(report cluster.Report) {

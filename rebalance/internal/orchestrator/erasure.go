@@ -51,7 +51,7 @@ func (c *Control) Erase(ctx context.Context, bucket string, deletes, confirmed b
 	// streams. Any problems that it can't repair don't fail the flush: the cluster's status reports
 	// them.
 	if !e.deletes {
-		_, err = c.repairChanged(ctx, reasonFlushed, e.bucket)
+		_, err = c.RepairBucket(ctx, "bucket flushed", e.bucket)
 		if err != nil && !errors.Is(err, cluster.ErrRebalanceRunning) && !errors.Is(err, cluster.ErrMembersChanging) {
 			return change, err
 		}

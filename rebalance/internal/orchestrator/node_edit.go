@@ -39,7 +39,7 @@ func (c *Control) EditNodes(ctx context.Context, edits map[string]cluster.NodeEd
 		// Republish even if the edit leaves the values unchanged, because an earlier attempt at the
 		// same edit may have failed halfway.
 		republish = republish || edits[name].External != nil || edits[name].Group != nil
-		if isReaddressed(member.Node, edited) {
+		if IsReaddressed(member.Node, edited) {
 			changes = append(changes, addressChange{from: member.Node, to: edited})
 		}
 	}

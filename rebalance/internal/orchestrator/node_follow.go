@@ -25,7 +25,7 @@ import (
 func (c *Control) SilentNodes(ctx context.Context, wanted []cluster.Node) (map[string]error, error) {
 	var changes addressChanges
 	for _, to := range wanted {
-		if from, _ := c.Members.Get(to.Name); isReaddressed(from, to) {
+		if from, _ := c.Members.Get(to.Name); IsReaddressed(from, to) {
 			changes = append(changes, addressChange{from: cluster.Node{Name: to.Name}, to: to})
 		}
 	}
@@ -58,10 +58,6 @@ func trialContext(ctx context.Context) (context.Context, context.CancelFunc) {
 		timeout = min(timeout, time.Until(deadline)/2)
 	}
 	return context.WithTimeout(ctx, timeout)
-}
-
-func isReaddressed(from, to cluster.Node) bool {
-	return from.Addr != to.Addr || from.Agent != to.Agent || from.SystemPort != to.SystemPort
 }
 
 // FollowNodes gives as many members as possible the addresses that they have in the list wanted.
@@ -106,7 +102,7 @@ func changesTowards(wanted, members []cluster.Node) (changes addressChanges) {
 		switch i := slices.IndexFunc(wanted, func(n cluster.Node) bool { return n.Name == from.Name }); {
 		case i < 0 && isVacated:
 			changes = append(changes, displace(from))
-		case i >= 0 && isReaddressed(from, wanted[i]):
+		case i >= 0 && IsReaddressed(from, wanted[i]):
 			changes = append(changes, addressChange{from: from, to: wanted[i], isFollowed: true, isVacated: isVacated})
 		}
 	}

@@ -14,7 +14,6 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
 	"github.com/shearpin/shearpin/rebalance/internal/findings"
-	"github.com/shearpin/shearpin/rebalance/internal/janitor"
 	"github.com/shearpin/shearpin/rebalance/internal/nodes"
 	"github.com/shearpin/shearpin/rebalance/internal/planner"
 	"github.com/shearpin/shearpin/rebalance/internal/rebalancer"
@@ -72,7 +71,7 @@ func (c *Control) AddNode(ctx context.Context, node cluster.Node) error {
 	if added {
 		c.log.Info("node_added", "node", node.Name, "addr", node.Addr)
 		if len(c.Engines.StandaloneBuckets(node.Name)) > 0 { // if the janitor cannot run now, it does later
-			_, _ = c.repair(ctx, janitor.ReasonDemand)
+			_, _ = c.Repair(ctx)
 		}
 	}
 	return nil
@@ -175,9 +174,9 @@ func (c *Control) addBack(ctx context.Context, name string, edit func(*cluster.M
 
 // Failover implements Cluster.Failover.
 func (c *Control) Failover(ctx context.Context, request cluster.FailoverRequest) (_ *cluster.FailoverReport, err error) {
-	wasCreating := c.unreadyBuckets.Load() > 0
+	wasCreating := c.IsCreatingBucket()
 	defer func() {
-		if errors.Is(err, nodes.ErrNotCompared) && (wasCreating || c.unreadyBuckets.Load() > 0) {
+		if errors.Is(err, nodes.ErrNotCompared) && (wasCreating || c.IsCreatingBucket()) {
 			err = fmt.Errorf("a bucket is being created, so try again when it is ready: %w", err)
 		}
 	}()
@@ -292,8 +291,8 @@ func (c *Control) checkFindings(ctx context.Context, leaving []string) error {
 
 // GracefulFailover implements Cluster.GracefulFailover.
 func (c *Control) GracefulFailover(ctx context.Context, nodes []string) (*Run, error) {
-	if c.unreadyBuckets.Load() > 0 { // the check would refuse to fail that bucket over
-		return nil, errBucketBeingCreated
+	if c.IsCreatingBucket() { // the check would refuse to fail that bucket over
+		return nil, ErrBucketBeingCreated
 	}
 	nodes = lists.Union(nodes)
 	// Force skips the check that the replicas to be promoted are on nodes with enough memory and

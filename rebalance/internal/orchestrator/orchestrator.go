@@ -24,26 +24,18 @@ type orchestrator struct {
 	machine *orchestratorMachine
 	callers *callers
 	run     *runningRebalance
-	// deferred are the calls that are waiting for the running rebalance to yield.
-	deferred []deferredCall
-	// isClosing is set once the manager has begun to close. The calls in closers wait for the
-	// running rebalance's takeovers.
-	isClosing bool
-	closers   []actors.From
+	// closers wait for the running rebalance's takeovers, because the manager is closing.
+	closers []actors.From
 
 	// janitorReport is the janitor's last report, and janitorTimer starts its next periodic run.
 	janitorReport cluster.JanitorReport
 	janitorTimer  actors.Timer
-	// crashPending means that a run of the janitor is scheduled because a replication has crashed.
-	crashPending bool
 	// confirmingTTLs means that [orchestrator.confirmTTLs] is running.
 	confirmingTTLs bool
 
-	// retryAt is when the pending retry is due. If a retry becomes due during a maintenance window,
-	// its timer's message is kept in heldRetry, and handled when the window ends.
-	retry     *retryMachine
-	retryAt   time.Time
-	heldRetry *retryDue
+	// retryAt is when the pending retry is due.
+	retry   *retryMachine
+	retryAt time.Time
 	// inherited is the ID of a rebalance that the previous manager left unfinished, and that this
 	// manager is continuing. It is cleared when the continued rebalance ends, or when this manager
 	// gives up on continuing it.
@@ -55,15 +47,11 @@ type orchestrator struct {
 	maintenanceTimer int
 }
 
-// crashDelay is how long after the crash of a replication the janitor runs. The delay lets one run
-// cover all the replications that crash when a node dies.
-const crashDelay = 500 * time.Millisecond
-
 // Name is the name under which the orchestrator's process is registered.
 const Name = "orchestrator"
 
 // These are some of the messages that the orchestrator handles. Others include [operationCall],
-// [controlCall] and [janitor.Request].
+// [controlCall], and a [wish] or a [turn] whose caller the orchestrator fills in.
 type (
 	startCall struct {
 		run   *Run
@@ -92,8 +80,7 @@ type (
 	replicationChanged struct{ event dcp.Event }
 	janitorTick        struct{}
 	settingsChanged    struct{}
-	// replicationsCrashed is a timer message that starts the janitor. It arrives crashDelay after a
-	// replication has crashed.
+	// replicationsCrashed is the timer message of [awaitCrashes].
 	replicationsCrashed struct{}
 	// nodeMoved means that a node has got a new address.
 	nodeMoved struct{ to cluster.Node }
@@ -113,6 +100,9 @@ func (o *orchestrator) Init(c *actors.Context) error {
 		}
 		return nil
 	})
+	if err := o.awaitNewBuckets(c.Ctx()); err != nil { // only an earlier orchestrator has counted them
+		return err
+	}
 	docs, err := o.Buckets.List(c.Ctx())
 	if err != nil {
 		return err
@@ -140,14 +130,7 @@ func (o *orchestrator) Init(c *actors.Context) error {
 	o.ReplicationEvents.Forward(c.Self(), func(e dcp.Event) any { return replicationChanged{e} })
 	o.janitorTimer = c.SendAfter(o.Settings.Load().JanitorInterval, janitorTick{})
 	o.updateMaintenance(c)
-	reason := reasonStart
-	switch {
-	case o.window != nil && interrupted:
-		reason = reasonInterrupted
-	case o.window != nil:
-		reason = janitor.ReasonResume
-	}
-	o.perform(c, o.machine.wantJanitor(0, reason)) // even without buckets: it asks the nodes which cluster they belong to
+	o.perform(c, o.machine.handleStart(interrupted))
 	if next != nil {
 		o.resume(c, left, next)
 	}
@@ -157,10 +140,6 @@ func (o *orchestrator) Init(c *actors.Context) error {
 func (o *orchestrator) HandleCall(c *actors.Context, from actors.From, msg any) error {
 	switch m := msg.(type) {
 	case startCall:
-		if o.machine.state == cluster.Idle && o.unreadyBuckets.Load() > 0 {
-			from.Fail(errBucketBeingCreated)
-			break
-		}
 		o.start(c, o.callers.add(from), &runningRebalance{Run: m.run, order: m.order})
 	case controlCall:
 		o.recordControl(c, from, m)
@@ -171,8 +150,11 @@ func (o *orchestrator) HandleCall(c *actors.Context, from actors.From, msg any) 
 		o.janitorTimer = c.SendAfter(o.Settings.Load().JanitorInterval, janitorTick{})
 		o.performRetry(c, o.retry.configure(o.Settings.Load().Retry))
 		from.Reply(nil)
-	case janitor.Request:
-		o.perform(c, o.machine.wantJanitor(o.callers.add(from), m.Reason, m.Buckets...))
+	case wish:
+		o.perform(c, o.machine.wantJanitor(m.by(o.callers.add(from))))
+	case turn:
+		m.caller = o.callers.add(from)
+		o.perform(c, o.machine.awaitTurn(m))
 	case operationCall:
 		o.requestOperation(c, o.callers.add(from), m)
 	case pendingRetryCall:
@@ -186,7 +168,7 @@ func (o *orchestrator) HandleCall(c *actors.Context, from actors.From, msg any) 
 	case stateCall:
 		from.Reply(o.machine.state)
 	case idleCall:
-		if m.orYielding && o.canYield() {
+		if m.orYielding && o.machine.canYield() {
 			from.Reply(nil)
 			break
 		}
@@ -194,21 +176,18 @@ func (o *orchestrator) HandleCall(c *actors.Context, from actors.From, msg any) 
 	case closeCall:
 		o.handleClose(c, from)
 	case urgentCall:
-		return o.handleUrgent(c, from, m.call)
+		caller := o.callers.add(from)
+		o.callers.urgent[caller] = m.call
+		o.perform(c, o.machine.yield(caller))
 	default:
 		return o.Base.HandleCall(c, from, msg)
 	}
 	return nil
 }
 
-// start starts a rebalance, which cancels a pending retry. It returns false if another
-// operation is running, or the manager is closing.
+// start starts a rebalance, which cancels a pending retry. It returns false if the machine refuses.
 func (o *orchestrator) start(c *actors.Context, caller int, run *runningRebalance) bool {
-	if o.isClosing {
-		o.perform(c, []orchestratorEffect{answerCaller{ID: caller, Err: cluster.ErrClosed}})
-		return false
-	}
-	effects, accepted := o.machine.start(caller, run.id)
+	effects, accepted := o.machine.start(caller, run.id, run.order.Kind)
 	if accepted {
 		run.started, run.state.Keep = c.Clock().Now(), run.order.Keep
 		run.kind = run.order.Kind
@@ -291,7 +270,12 @@ func (o *orchestrator) HandleInfo(c *actors.Context, msg any) error {
 		o.handleRebalanceEnd(c, m.Report)
 		c.Exit(m.PID, actors.Normal) // late commands expect a normal exit; see controlResult
 	case interruption:
-		o.stopRun(c, m.kind, ErrNodeStopping)
+		o.perform(c, o.machine.interrupt(m.kind, ErrNodeStopping))
+	case bucketBegun:
+		o.machine.beginBucket()
+		o.publishState()
+	case bucketEnded:
+		o.perform(c, o.machine.endBucket())
 	case endStep:
 		m.step(c, m.report)
 	case commandRecorded:
@@ -312,10 +296,6 @@ func (o *orchestrator) HandleInfo(c *actors.Context, msg any) error {
 	case retryChecked:
 		o.performRetry(c, o.retry.handleCheck(m.check, m.err))
 	case retryDue:
-		if o.window != nil {
-			o.heldRetry = &m
-			break
-		}
 		o.performRetry(c, o.retry.handleDue(m.timer))
 	case maintenanceDue:
 		if m.timer == o.maintenanceTimer {
@@ -333,25 +313,22 @@ func (o *orchestrator) HandleInfo(c *actors.Context, msg any) error {
 	case janitorTick:
 		o.confirmTTLs(c)
 		o.janitorTimer = c.SendAfter(o.Settings.Load().JanitorInterval, janitorTick{})
-		o.perform(c, o.machine.wantJanitor(0, janitor.ReasonPeriodic))
-		if o.machine.isMoving() && o.failedOverIsUp() { // the attempt to demote that node's copies when it returned may have failed
-			o.perform(c, o.machine.wantJanitor(0, janitor.ReasonOutdated))
-		}
+		o.perform(c, o.machine.handleTick(o.failedOverIsUp()))
 	case replicationChanged:
-		o.handleReplicationChanged(c, m.event)
+		// A held stream can't open until the janitor has compared the vbucket's copies.
+		switch m.event.(type) {
+		case dcp.ReplicationCrashed, dcp.ReplicationGaveUp, dcp.StreamHeld:
+			o.perform(c, o.machine.handleCrash())
+		}
 	case nodes.NodeReturned:
 		if m.Restarted && o.run != nil && o.run.pid != nil {
 			c.Send(o.run.pid, m)
 		}
-		o.perform(c, o.machine.handleNodeReturn(m.Restarted))
-		if (o.window != nil || o.machine.isMoving()) && (len(o.Members.FailedOver()) > 0 || len(o.Eraser.Left()) > 0) {
-			o.perform(c, o.machine.wantJanitor(0, janitor.ReasonOutdated))
-		}
+		o.perform(c, o.machine.handleNodeReturn(m.Restarted, len(o.Members.FailedOver()) > 0 || len(o.Eraser.Left()) > 0))
 	case nodeMoved:
 		o.handleNodeMoved(c, m)
 	case replicationsCrashed:
-		o.crashPending = false
-		o.perform(c, o.machine.wantJanitor(0, reasonCrashed))
+		o.perform(c, o.machine.handleCrashesOver())
 	default:
 		return o.Base.HandleInfo(c, msg)
 	}
@@ -359,41 +336,32 @@ func (o *orchestrator) HandleInfo(c *actors.Context, msg any) error {
 }
 
 func (o *orchestrator) failedOverIsUp() bool {
-	return slices.ContainsFunc(o.NodeStatuses(), func(n cluster.NodeStatus) bool {
+	return len(o.Members.FailedOver()) > 0 && slices.ContainsFunc(o.NodeStatuses(), func(n cluster.NodeStatus) bool {
 		member, _ := o.Members.Member(n.Node)
 		return member.Membership == cluster.FailedOver && n.State == cluster.NodeUp
 	})
 }
 
-// handleReplicationChanged schedules a janitor run if a replication needs repair. That is so if it
-// has crashed, or if one of its streams can't open until the janitor has compared the vbucket's
-// copies.
-func (o *orchestrator) handleReplicationChanged(c *actors.Context, event dcp.Event) {
-	switch event.(type) {
-	case dcp.ReplicationCrashed, dcp.ReplicationGaveUp, dcp.StreamHeld:
-		if !o.crashPending {
-			o.crashPending = true
-			c.SendAfter(crashDelay, replicationsCrashed{})
-		}
-	}
-}
-
 // movedNodeInterval is how often to check whether a node is up at its new address.
 const movedNodeInterval = time.Second
 
-// handleNodeMoved runs the janitor once a node is up at its new address and the cluster is idle.
-// This is only needed during a maintenance window, when the janitor doesn't run automatically.
 func (o *orchestrator) handleNodeMoved(c *actors.Context, m nodeMoved) {
 	isUp := func(n cluster.NodeStatus) bool {
 		return n.Node == m.to.Name && n.State == cluster.NodeUp && (n.Agent == nil || n.Agent.State == cluster.AgentConnected)
 	}
-	switch now, _ := o.Members.Get(m.to.Name); {
-	case o.window == nil, isReaddressed(now, m.to):
-	case o.machine.state == cluster.Idle && slices.ContainsFunc(o.NodeStatuses(), isUp):
-		o.perform(c, o.machine.handleMovedNodeUp())
-	default:
+	if now, _ := o.Members.Get(m.to.Name); IsReaddressed(now, m.to) { // the node has moved again
+		return
+	}
+	effects, again := o.machine.handleMovedNode(slices.ContainsFunc(o.NodeStatuses(), isUp))
+	o.perform(c, effects)
+	if again {
 		c.SendAfter(movedNodeInterval, m)
 	}
+}
+
+// IsReaddressed reports whether two descriptions of a node differ in an address.
+func IsReaddressed(from, to cluster.Node) bool {
+	return from.Addr != to.Addr || from.Agent != to.Agent || from.SystemPort != to.SystemPort
 }
 
 // maintenanceInterval is how often to check whether a maintenance window has ended. A single long
@@ -414,6 +382,7 @@ func (o *orchestrator) updateMaintenance(c *actors.Context) {
 		o.log.Warn("maintenance_started", "until", now.Until, "who", now.Who, "reason", now.Reason)
 		o.Events.Publish(cluster.MaintenanceStarted{Maintenance: *now})
 		o.perform(c, o.machine.setMaintenance(true))
+		o.performRetry(c, o.retry.setMaintenance(true))
 	default:
 		o.log.Info("maintenance_ended")
 		c.Go(func(ctx context.Context) any {
@@ -424,10 +393,7 @@ func (o *orchestrator) updateMaintenance(c *actors.Context) {
 		})
 		o.Events.Publish(cluster.MaintenanceEnded{At: c.Clock().Now()})
 		o.perform(c, o.machine.setMaintenance(false))
-		if o.heldRetry != nil {
-			o.performRetry(c, o.retry.handleDue(o.heldRetry.timer))
-			o.heldRetry = nil
-		}
+		o.performRetry(c, o.retry.setMaintenance(false))
 	}
 }
 
@@ -439,6 +405,7 @@ func (o *orchestrator) perform(c *actors.Context, effects []orchestratorEffect) 
 			o.startRebalance(c)
 		case stopRebalance:
 			o.log.Info("rebalance_stopping", "rebalance_id", e.Run)
+			o.run.stopped = e.Why
 			if next, waits := o.callers.operations[o.machine.waiting.ID]; waits {
 				o.run.stopped = &cluster.StoppedByFailover{Nodes: next.failing}
 			}
@@ -450,8 +417,14 @@ func (o *orchestrator) perform(c *actors.Context, effects []orchestratorEffect) 
 		case killRebalance:
 			c.Exit(o.run.pid, actors.Killed)
 		case runJanitor:
-			request := janitor.Request{Reason: e.Reason, Buckets: e.Buckets, Unattended: len(o.machine.thisRunFor) == 0}
-			c.Request(c.System().Whereis(janitor.Name), janitorBackstop, request, e)
+			c.Request(c.System().Whereis(janitor.Name), janitorBackstop, e.Request, e)
+		case awaitCrashes:
+			c.SendAfter(e.After, replicationsCrashed{})
+		case handleCallAgain:
+			from, call := o.callers.takeUrgent(e.ID)
+			if err := o.HandleCall(c, from, call); err != nil {
+				from.Fail(err)
+			}
 		case rescheduleJanitor:
 			o.janitorTimer.Stop()
 			o.janitorTimer = c.SendAfter(e.After, janitorTick{})
@@ -472,6 +445,7 @@ func (o *orchestrator) perform(c *actors.Context, effects []orchestratorEffect) 
 // publishState publishes the current state.
 func (o *orchestrator) publishState() {
 	o.Snapshot.setState(o.machine.state)
+	o.isCreatingBucket.Store(o.machine.newBuckets > 0)
 	if o.run != nil {
 		o.run.state.ShowState(o.machine.state)
 	}
@@ -565,6 +539,6 @@ func (o *orchestrator) reportInterrupted(c *actors.Context) (report cluster.Repo
 		o.Events.Publish(cluster.RebalanceEnded{Report: report})
 	}
 	o.Snapshot.reset()
-	o.Snapshot.setState(o.machine.state)
+	o.publishState()
 	return report, left.Unfinished, found, nil
 }

@@ -2,44 +2,32 @@ package orchestrator
 
 import (
 	"slices"
-	"time"
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
-	"github.com/shearpin/shearpin/rebalance/internal/janitor"
 	"github.com/shearpin/shearpin/rebalance/internal/rebalancer"
-	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 )
 
 // orchestratorMachine decides what the cluster does next: one rebalance, failover or change of
-// members at a time, and the janitor's repairs only in between. It has no goroutine, clock or
-// logger.
+// members at a time, and the janitor's repairs only in between: see janitor_machine.go. It has no
+// goroutine, clock or logger.
 type orchestratorMachine struct {
 	state cluster.State
-	// run is the current rebalance.
-	run string
+	janitorState
 
-	janitorRunning bool
-	// thisRunFor lists the callers that are waiting for the janitor's current run to end.
-	// nextRunFor lists those that are waiting for its next run.
-	thisRunFor, nextRunFor []int
-	// rerun is the reason for the janitor run that is queued, or "" if none is queued. rerunOf
-	// lists the buckets that the queued run has to cover; nil means all.
-	rerun   string
-	rerunOf []string
-	// outdated is true if a janitor run with the reason [janitor.ReasonOutdated] is queued. Such a
-	// run does only one thing: it stops a returning node from serving outdated copies. That is
-	// urgent, so it is the only kind of run that may start during a rebalance.
-	outdated bool
-	// retries is how many more times a failed janitor run is retried without waiting for the usual
-	// interval. It is set when an engine restarts, because the engine refuses clients until the
-	// janitor has admitted them.
-	retries int
-	// inMaintenance means that a maintenance window is open, so the janitor does not run
-	// automatically.
-	inMaintenance bool
-	// followUps is how many more periodic janitor runs are allowed despite the maintenance window.
-	// They finish the repair of a node whose address has changed during the window.
-	followUps int
+	// run is the current rebalance, and kind is its kind.
+	run  string
+	kind rebalancer.Kind
+	// deferred lists the callers that are waiting for the current rebalance to yield.
+	deferred []int
+	// isClosing is set once the manager has begun to close.
+	isClosing bool
+
+	// newBuckets is the number of new buckets that are being stored, or that the janitor has yet to
+	// set up. No rebalance starts until it is 0, because the rebalance could miss such a bucket,
+	// and would keep the janitor from setting it up.
+	newBuckets int
+	// turns lists the callers that are waiting for a short operation to end.
+	turns []turn
 
 	// operation is the current failover or membership change. begun is false while that operation
 	// is still waiting for the janitor to stop.
@@ -58,22 +46,13 @@ type (
 	// orchestratorMachine.handleRebalanceEnd.
 	startRebalance struct{}
 	// stopRebalance stops the rebalance, and calls orchestratorMachine.stopOverdue if that takes
-	// too long.
-	stopRebalance struct{ Run string }
+	// too long. Why is set if the rebalance yields, or is interrupted.
+	stopRebalance struct {
+		Run string
+		Why error
+	}
 	// killRebalance kills the rebalancer's process.
 	killRebalance struct{}
-	// runJanitor starts a janitor run. Its end is reported to
-	// orchestratorMachine.handleJanitorDone.
-	runJanitor struct {
-		Reason string
-		// Buckets limits the run to these buckets; nil means all.
-		Buckets []string
-	}
-	// rescheduleJanitor restarts the timer for the next periodic janitor run, with the given delay.
-	rescheduleJanitor struct{ After time.Duration }
-	// cancelJanitor cancels the current run so that the next one can start. Its end is still
-	// reported to orchestratorMachine.handleJanitorDone.
-	cancelJanitor struct{}
 	// answerCaller sends the reply to a waiting caller. If that caller requested a janitor run, the
 	// reply is the janitor's last report.
 	answerCaller struct {
@@ -82,62 +61,29 @@ type (
 	}
 )
 
-func (startRebalance) isOrchestratorEffect()    {}
-func (stopRebalance) isOrchestratorEffect()     {}
-func (killRebalance) isOrchestratorEffect()     {}
-func (runJanitor) isOrchestratorEffect()        {}
-func (rescheduleJanitor) isOrchestratorEffect() {}
-func (cancelJanitor) isOrchestratorEffect()     {}
-func (answerCaller) isOrchestratorEffect()      {}
-
-// These are reasons for running the janitor, in addition to those that package janitor defines.
-const (
-	reasonFailed      = "rebalance failed"
-	reasonStopped     = "rebalance stopped"
-	reasonAborted     = "moves aborted"
-	reasonCrashed     = "link lost"
-	reasonStart       = "start"
-	reasonCreated     = "bucket created"
-	reasonFlushed     = "bucket flushed"
-	reasonMembers     = "members changed"
-	reasonMaintenance = "maintenance ended"
-	reasonInterrupted = "rebalance interrupted"
-)
-
-// isAutomatic reports whether a janitor run was requested by the manager itself, not by a command.
-func isAutomatic(reason string) bool {
-	return reason == janitor.ReasonPeriodic || reason == reasonCrashed || reason == reasonStart || reason == janitor.ReasonReturned
-}
-
-// setMaintenance handles the beginning and the end of a maintenance window. At the end the janitor
-// runs, to catch up on everything it has missed.
-func (m *orchestratorMachine) setMaintenance(on bool) []orchestratorEffect {
-	m.inMaintenance, m.followUps = on, 0
-	if !on {
-		return m.wantJanitor(0, reasonMaintenance)
-	}
-	if isAutomatic(m.rerun) {
-		m.rerun = ""
-	}
-	return nil
-}
+func (startRebalance) isOrchestratorEffect() {}
+func (stopRebalance) isOrchestratorEffect()  {}
+func (killRebalance) isOrchestratorEffect()  {}
+func (answerCaller) isOrchestratorEffect()   {}
 
 func newOrchestratorMachine() *orchestratorMachine { return &orchestratorMachine{state: cluster.Idle} }
 
 // start handles a request for a rebalance, and reports whether it is accepted. It is accepted even
 // while the janitor runs: the rebalance then waits for the janitor.
-func (m *orchestratorMachine) start(caller int, run string) (effects []orchestratorEffect, accepted bool) {
-	if m.state != cluster.Idle {
-		return []orchestratorEffect{answerCaller{ID: caller, Err: m.whyBusy()}}, false
+func (m *orchestratorMachine) start(caller int, run string, kind rebalancer.Kind) (effects []orchestratorEffect, accepted bool) {
+	refusal := m.whyBusy()
+	switch {
+	case m.isClosing:
+		refusal = cluster.ErrClosed
+	case refusal == nil && m.newBuckets > 0:
+		refusal = ErrBucketBeingCreated
 	}
-	m.state = cluster.Rebalancing
-	m.run = run
-	m.rerun = ""
-	effects = []orchestratorEffect{startRebalance{}, answerCaller{ID: caller}}
-	for _, late := range m.nextRunFor {
-		effects = append(effects, answerCaller{ID: late, Err: cluster.ErrRebalanceRunning})
+	if refusal != nil {
+		return []orchestratorEffect{answerCaller{ID: caller, Err: refusal}}, false
 	}
-	m.nextRunFor = nil
+	m.state, m.run, m.kind = cluster.Rebalancing, run, kind
+	effects = append([]orchestratorEffect{startRebalance{}, answerCaller{ID: caller}}, answerAll(m.queued, cluster.ErrRebalanceRunning)...)
+	m.queued = nil
 	return effects, true
 }
 
@@ -146,7 +92,7 @@ func (m *orchestratorMachine) stop(caller int, run string) []orchestratorEffect 
 	effects := []orchestratorEffect{answerCaller{ID: caller}}
 	if m.isMoving() && m.run == run {
 		m.state = cluster.Stopping
-		effects = append(effects, stopRebalance{run})
+		effects = append(effects, stopRebalance{Run: run})
 	}
 	return effects
 }
@@ -173,11 +119,11 @@ func (m *orchestratorMachine) handleRebalanceEnd(run string, outcome cluster.Out
 	}
 	switch outcome {
 	case cluster.Failed:
-		return m.wantJanitor(0, reasonFailed)
+		return m.wantJanitor(wishFailed)
 	case cluster.Stopped:
-		return m.wantJanitor(0, reasonStopped)
+		return m.wantJanitor(wishStopped)
 	case cluster.Partial:
-		return m.wantJanitor(0, reasonAborted)
+		return m.wantJanitor(wishAborted)
 	}
 	return m.next()
 }
@@ -195,144 +141,80 @@ func (m *orchestratorMachine) whyBusy() error {
 	return cluster.ErrRebalanceRunning
 }
 
-// wantJanitor requests a janitor run. caller is 0 if no caller waits. buckets limits the run to
-// those buckets; empty means all. If the janitor is already running, it runs once more afterwards,
-// because buckets that it has already checked may have changed.
-func (m *orchestratorMachine) wantJanitor(caller int, reason string, buckets ...string) []orchestratorEffect {
-	if caller == 0 && m.inMaintenance && isAutomatic(reason) {
-		if reason != janitor.ReasonPeriodic || m.followUps == 0 {
-			return nil
-		}
-		m.followUps--
+// An automatic rebuild or failback must not hold up an operator's rebalance, or a node that is
+// being added back. So it yields to those requests: the automatic run is stopped, and the request
+// is handled as soon as that run has ended. The rebuild or failback stays pending, so it starts
+// again later, unless the request cancels it.
+
+// handleCallAgain handles the call of a caller that has waited for a rebalance to yield.
+type handleCallAgain struct{ ID int }
+
+func (handleCallAgain) isOrchestratorEffect() {}
+
+func (m *orchestratorMachine) canYield() bool { return m.run != "" && m.kind.Yields() }
+
+// yield handles a call that takes priority over an automatic rebuild or failback.
+func (m *orchestratorMachine) yield(caller int) []orchestratorEffect {
+	if !m.canYield() {
+		return []orchestratorEffect{handleCallAgain{caller}}
 	}
-	if reason == janitor.ReasonOutdated && m.isMoving() { // that run touches no copy that a move may use
-		m.outdated = true
-		return m.next()
-	}
-	if reason == janitor.ReasonOutdated && m.rerun != "" {
-		return nil // the run that is already queued covers this
-	}
-	if m.state != cluster.Idle {
-		if caller == 0 {
-			// The janitor can't run during a rebalance or similar operation, so automatic requests
-			// are normally dropped. But a node's return or the end of maintenance is reported only
-			// once, so queue those requests.
-			if reason == janitor.ReasonReturned || reason == reasonMaintenance || reason == janitor.ReasonOutdated {
-				m.runOnceMore(reason, nil)
-			}
-			return nil
-		}
-		return []orchestratorEffect{answerCaller{ID: caller, Err: m.whyBusy()}}
-	}
-	if caller != 0 {
-		m.nextRunFor = append(m.nextRunFor, caller)
-	}
-	if m.janitorRunning && reason == janitor.ReasonPeriodic {
+	m.deferred = append(m.deferred, caller)
+	return m.interrupt(m.kind, ErrYielded)
+}
+
+// interrupt stops the running rebalance if it is of the given kind.
+func (m *orchestratorMachine) interrupt(kind rebalancer.Kind, why error) []orchestratorEffect {
+	if !m.isMoving() || m.kind != kind {
 		return nil
 	}
-	m.runOnceMore(reason, buckets)
-	return m.next()
+	m.state = cluster.Stopping
+	return []orchestratorEffect{stopRebalance{Run: m.run, Why: why}}
 }
 
-// runOnceMore queues another janitor run for the given buckets, or for all buckets if the list is
-// nil. If a run is already queued, the two requests are merged into one.
-func (m *orchestratorMachine) runOnceMore(reason string, buckets []string) {
-	switch {
-	case m.rerun == "":
-	case buckets == nil || m.rerunOf == nil:
-		buckets = nil
-	default:
-		buckets = lists.Union(m.rerunOf, buckets)
+// endYield follows handleRebalanceEnd. A waiting failover has begun by now, and makes the deferred
+// calls fail.
+func (m *orchestratorMachine) endYield() (effects []orchestratorEffect) {
+	for _, caller := range m.deferred {
+		effects = append(effects, handleCallAgain{caller})
 	}
-	m.rerun, m.rerunOf = reason, buckets
-}
-
-// handleNodeReturn requests a janitor run when a node can be reached again.
-//
-// If the node's engine has restarted, it refuses clients until the janitor has checked it. So a
-// janitor run that is already in progress is cancelled, to start the new one sooner. Callers that
-// were waiting for the cancelled run get the new run's report.
-func (m *orchestratorMachine) handleNodeReturn(restarted bool) []orchestratorEffect {
-	if restarted {
-		m.retries = restartRetries
-	}
-	effects := m.wantJanitor(0, janitor.ReasonReturned)
-	if restarted && m.state == cluster.Idle && m.rerun == janitor.ReasonReturned {
-		m.nextRunFor, m.thisRunFor = append(m.thisRunFor, m.nextRunFor...), nil
-		effects = append(effects, cancelJanitor{})
-	}
+	m.deferred = nil
 	return effects
 }
 
-// maxFollowUps limits the extra janitor runs after a node's address has changed during a
-// maintenance window, when the janitor is otherwise off. Without a limit, a replica that never
-// catches up would keep the janitor running for the whole window.
-const maxFollowUps = 30
+// A change of members and the creation of a bucket are short, and tools start several at a time. So
+// a request that either of them has refused waits here for its turn, and then starts over.
 
-// handleMovedNodeUp runs the janitor when a node has become reachable at its new address during a
-// maintenance window. No automatic run would repair the node, because the window suspends those
-// runs.
-func (m *orchestratorMachine) handleMovedNodeUp() []orchestratorEffect {
-	m.retries, m.followUps = restartRetries, maxFollowUps
-	return m.wantJanitor(0, reasonMembers)
+// turn is a caller that waits until no change of members runs. If it was refused with
+// [ErrBucketBeingCreated], it also waits for the new buckets.
+type turn struct {
+	caller        int
+	awaitsBuckets bool
 }
 
-// catchUpInterval is the longest time between two janitor runs while replicas are catching up with
-// their actives. The cluster only counts as healthy again once a janitor run has seen that they
-// have caught up. A long interval would delay that.
-const catchUpInterval = 2 * time.Second
-
-// restartRetries is how many times a failed janitor run is retried promptly after an engine has
-// restarted. Further attempts wait for the usual interval.
-const restartRetries = 3
-
-// handleJanitorReported handles the report of a janitor run. interval is the usual time
-// between two runs.
-func (m *orchestratorMachine) handleJanitorReported(report cluster.JanitorReport, interval time.Duration) []orchestratorEffect {
-	soon := slices.ContainsFunc(report.Buckets, func(b cluster.JanitorBucketReport) bool { return b.CatchingUp > 0 })
-	switch {
-	case m.rerun != "": // this run may have begun before the restart, and another one follows
-	case report.Problem() == nil:
-		m.retries = 0
-	case m.retries > 0:
-		m.retries--
-		soon = true
-	}
-	if !soon && m.rerun == "" {
-		m.followUps = 0
-	}
-	if soon && catchUpInterval < interval {
-		return []orchestratorEffect{rescheduleJanitor{catchUpInterval}}
-	}
-	return nil
+func (m *orchestratorMachine) awaitTurn(t turn) []orchestratorEffect {
+	m.turns = append(m.turns, t)
+	return m.grantTurns()
 }
 
-// handleJanitorDone handles the end of a janitor run.
-func (m *orchestratorMachine) handleJanitorDone(err error) (effects []orchestratorEffect) {
-	for _, caller := range m.thisRunFor {
-		effects = append(effects, answerCaller{ID: caller, Err: err})
+func (m *orchestratorMachine) grantTurns() (effects []orchestratorEffect) {
+	var waiting []turn
+	for _, t := range m.turns {
+		if m.state == cluster.ChangingMembers || (t.awaitsBuckets && m.newBuckets > 0) {
+			waiting = append(waiting, t)
+		} else {
+			effects = append(effects, answerCaller{ID: t.caller})
+		}
 	}
-	m.janitorRunning, m.thisRunFor = false, nil
-	return append(effects, m.next()...)
+	m.turns = waiting
+	return effects
 }
 
-// next starts the queued janitor run, if there is one and it may start.
-func (m *orchestratorMachine) next() []orchestratorEffect {
-	hasNothingElse := m.state == cluster.Idle && m.rerun == ""
-	if m.outdated && (m.isMoving() || hasNothingElse) && !m.janitorRunning {
-		m.janitorRunning, m.outdated = true, false
-		return []orchestratorEffect{runJanitor{Reason: janitor.ReasonOutdated}}
-	}
-	if m.state != cluster.Idle || m.janitorRunning || m.rerun == "" {
-		return nil
-	}
-	if m.rerunOf == nil {
-		m.outdated = false // a run for all buckets also handles outdated copies
-	}
-	run := runJanitor{m.rerun, m.rerunOf}
-	m.janitorRunning, m.rerun = true, ""
-	m.thisRunFor, m.nextRunFor = slices.Clone(m.nextRunFor), nil
-	return []orchestratorEffect{run}
+// beginBucket handles a new bucket that is about to be stored. It is followed by endBucket.
+func (m *orchestratorMachine) beginBucket() { m.newBuckets++ }
+
+func (m *orchestratorMachine) endBucket() []orchestratorEffect {
+	m.newBuckets--
+	return m.grantTurns()
 }
 
 // A failover has priority: it stops a rebalance and interrupts the janitor, which may be waiting
@@ -374,7 +256,7 @@ func (m *orchestratorMachine) failover(caller int) []orchestratorEffect {
 		return nil
 	}
 	m.state = cluster.Stopping
-	return []orchestratorEffect{stopRebalance{m.run}}
+	return []orchestratorEffect{stopRebalance{Run: m.run}}
 }
 
 // failoverAfter handles the end of a graceful failover's rebalance, and starts the failover of its
@@ -399,14 +281,13 @@ func (m *orchestratorMachine) change(caller int) []orchestratorEffect {
 // Callers that were waiting for the interrupted janitor run now wait for the next one.
 func (m *orchestratorMachine) begin(o operation) []orchestratorEffect {
 	m.state, m.operation = o.State, o
-	if m.janitorRunning {
-		m.nextRunFor = append(m.thisRunFor, m.nextRunFor...)
-		m.thisRunFor = nil
-	}
-	m.rerun, m.rerunOf = janitor.ReasonFailover, nil
+	m.requeueCallers()
+	after := wishFailover
 	if o.State == cluster.ChangingMembers {
-		m.rerun = reasonMembers
+		after = wishMembers
 	}
+	// The run after the operation covers the wishes that nobody waits for.
+	m.queued = append(slices.DeleteFunc(m.queued, func(w wish) bool { return !w.hasCaller() }), after)
 	return []orchestratorEffect{interruptJanitor{}}
 }
 
@@ -435,9 +316,9 @@ func (m *orchestratorMachine) handleOperationEnded(id int) []orchestratorEffect 
 	m.operation = operation{}
 	m.begun = false
 	if m.waiting.ID != 0 {
-		return m.beginWaiting()
+		return append(m.beginWaiting(), m.grantTurns()...)
 	}
-	return m.next()
+	return append(m.next(), m.grantTurns()...)
 }
 
 // A running rebalance can be paused and resumed, and single moves can be aborted. The commands are

@@ -18,18 +18,25 @@ import (
 
 // starting returns the effects of a request for a rebalance.
 func starting(m *orchestratorMachine, caller int, run string) []orchestratorEffect {
-	effects, _ := m.start(caller, run)
+	effects, _ := m.start(caller, run, rebalancer.Rebalance)
 	return effects
 }
+
+// runFor returns the run that serves just one wish.
+func runFor(w wish) runJanitor {
+	return runJanitor{janitor.Request{Reason: w.reason, Mode: w.mode, Buckets: w.buckets, Unattended: w.caller == 0}}
+}
+
+func created(buckets ...string) wish { return wish{reason: "bucket created", buckets: buckets} }
 
 // A stop may race with the end of its rebalance.
 func TestStoppingARebalanceThatHasEndedChangesNothing(t *testing.T) {
 	m := newOrchestratorMachine()
-	m.start(1, "r1")
+	m.start(1, "r1", rebalancer.Rebalance)
 	assert.Empty(t, m.handleRebalanceEnd("r1", cluster.Complete))
 	assert.Equal(t, []orchestratorEffect{answerCaller{ID: 2}}, m.stop(2, "r1"))
 	assert.Equal(t, cluster.Idle, m.state)
-	m.start(3, "r2")
+	m.start(3, "r2", rebalancer.Rebalance)
 	assert.Equal(t, []orchestratorEffect{answerCaller{ID: 4}}, m.stop(4, "r1"), "not the one that runs")
 	assert.Equal(t, cluster.Rebalancing, m.state)
 	assert.Empty(t, m.handleRebalanceEnd("r1", cluster.Stopped))
@@ -38,12 +45,12 @@ func TestStoppingARebalanceThatHasEndedChangesNothing(t *testing.T) {
 
 func TestRequestsDuringAJanitorRunCauseOneMoreRun(t *testing.T) {
 	m := newOrchestratorMachine()
-	assert.Equal(t, []orchestratorEffect{runJanitor{Reason: janitor.ReasonDemand}}, m.wantJanitor(1, janitor.ReasonDemand))
-	assert.Empty(t, m.wantJanitor(2, janitor.ReasonDemand))
-	assert.Empty(t, m.wantJanitor(0, reasonCrashed))
-	assert.Empty(t, m.wantJanitor(0, janitor.ReasonPeriodic), "a periodic run is skipped while the janitor runs")
+	assert.Equal(t, []orchestratorEffect{runFor(wishDemand.by(1))}, m.wantJanitor(wishDemand.by(1)))
+	assert.Empty(t, m.wantJanitor(wishDemand.by(2)))
+	assert.Empty(t, m.wantJanitor(wishCrashed))
+	assert.Empty(t, m.wantJanitor(wishPeriodic), "a periodic run is skipped while the janitor runs")
 	broken := errors.New("broken")
-	assert.Equal(t, []orchestratorEffect{answerCaller{ID: 1, Err: broken}, runJanitor{Reason: reasonCrashed}}, m.handleJanitorDone(broken))
+	assert.Equal(t, []orchestratorEffect{answerCaller{ID: 1, Err: broken}, runFor(wishDemand.by(2))}, m.handleJanitorDone(broken))
 	assert.Equal(t, []orchestratorEffect{answerCaller{ID: 2}}, m.handleJanitorDone(nil))
 	assert.Empty(t, m.handleJanitorDone(nil))
 }
@@ -52,13 +59,13 @@ func TestAFailedRunAfterARestartIsRepeatedAFewTimes(t *testing.T) {
 	m := newOrchestratorMachine()
 	failed := cluster.JanitorReport{Buckets: []cluster.JanitorBucketReport{{Errs: []error{errors.New("broken")}}}}
 	assert.Empty(t, m.handleJanitorReported(failed, time.Minute), "no engine has restarted")
-	m.handleNodeReturn(true)
+	m.handleNodeReturn(true, false)
 	for range restartRetries {
 		assert.Equal(t, []orchestratorEffect{rescheduleJanitor{2 * time.Second}}, m.handleJanitorReported(failed, time.Minute))
 	}
 	assert.Empty(t, m.handleJanitorReported(failed, time.Minute))
 
-	m.handleNodeReturn(true)
+	m.handleNodeReturn(true, false)
 	m.handleJanitorReported(cluster.JanitorReport{}, time.Minute)
 	m.handleJanitorDone(nil)
 	assert.NotEmpty(t, m.handleJanitorReported(failed, time.Minute), "the successful run began before the restart")
@@ -78,18 +85,18 @@ func TestTheJanitorRunsSoonerWhileReplicasCatchUp(t *testing.T) {
 // thousand checks.
 func TestJanitorChecksOnlyAffectedBuckets(t *testing.T) {
 	m := newOrchestratorMachine()
-	assert.Equal(t, []orchestratorEffect{runJanitor{reasonCreated, []string{"a"}}}, m.wantJanitor(1, reasonCreated, "a"))
-	m.wantJanitor(2, reasonCreated, "b")
-	m.wantJanitor(3, reasonCreated, "c")
-	assert.Equal(t, []orchestratorEffect{answerCaller{ID: 1}, runJanitor{reasonCreated, []string{"b", "c"}}}, m.handleJanitorDone(nil))
-	m.wantJanitor(0, reasonCrashed)
-	m.wantJanitor(4, reasonCreated, "d")
-	assert.Equal(t, runJanitor{Reason: reasonCreated}, m.handleJanitorDone(nil)[2], "a lost link may concern all")
-	m.wantJanitor(5, reasonCreated, "e")
+	assert.Equal(t, []orchestratorEffect{runFor(created("a").by(1))}, m.wantJanitor(created("a").by(1)))
+	m.wantJanitor(created("b").by(2))
+	m.wantJanitor(created("c").by(3))
+	assert.Equal(t, []orchestratorEffect{answerCaller{ID: 1}, runFor(created("b", "c").by(2))}, m.handleJanitorDone(nil))
+	m.wantJanitor(wishCrashed)
+	m.wantJanitor(created("d").by(4))
+	assert.Equal(t, runFor(created().by(4)), m.handleJanitorDone(nil)[2], "a lost link may concern all")
+	m.wantJanitor(created("e").by(5))
 	m.failover(6)
 	m.handleJanitorInterrupted()
 	m.handleJanitorDone(nil)
-	assert.Equal(t, []orchestratorEffect{runJanitor{Reason: janitor.ReasonFailover}}, m.handleOperationEnded(6))
+	assert.Equal(t, []orchestratorEffect{runFor(created().by(5))}, m.handleOperationEnded(6), "so may a failover")
 }
 
 // TestEveryCallerIsAnsweredOnce plays random sequences of events until nothing is running.
@@ -105,6 +112,7 @@ func TestEveryCallerIsAnsweredOnce(t *testing.T) {
 					require.Empty(t, running)
 					running = m.run
 				case runJanitor:
+					require.Equal(t, e.Mode == janitor.EnableTraffic, !e.Unattended, "only demands have callers")
 					require.False(t, cleaning)
 					require.Empty(t, running)
 					cleaning = true
@@ -125,7 +133,7 @@ func TestEveryCallerIsAnsweredOnce(t *testing.T) {
 			perform(m.handleJanitorDone(nil))
 		}
 		for id := 1; id <= 40; id++ {
-			switch rapid.IntRange(0, 5).Draw(t, "event") {
+			switch rapid.IntRange(0, 7).Draw(t, "event") {
 			case 0:
 				open[id] = true
 				perform(starting(m, id, "r"+string(rune('0'+id))))
@@ -134,9 +142,13 @@ func TestEveryCallerIsAnsweredOnce(t *testing.T) {
 				perform(m.stop(id, running))
 			case 2:
 				open[id] = true
-				perform(m.wantJanitor(id, janitor.ReasonDemand))
+				perform(m.wantJanitor(wishDemand.by(id)))
 			case 3:
-				perform(m.wantJanitor(0, rapid.SampledFrom([]string{janitor.ReasonPeriodic, reasonCrashed}).Draw(t, "reason")))
+				perform(m.wantJanitor(rapid.SampledFrom([]wish{wishPeriodic, wishCrashed, wishReturned}).Draw(t, "wish")))
+			case 6:
+				perform(m.setMaintenance(!m.inMaintenance))
+			case 7:
+				perform(m.handleNodeReturn(true, false))
 			case 4:
 				if running != "" {
 					end()
@@ -162,14 +174,14 @@ func TestEveryCallerIsAnsweredOnce(t *testing.T) {
 // A failover is urgent, so it must not wait for an operator to resume the rebalance.
 func TestAFailoverStopsAPausedRebalance(t *testing.T) {
 	m := newOrchestratorMachine()
-	m.start(1, "r1")
+	m.start(1, "r1", rebalancer.Rebalance)
 	m.control(2, "r1", rebalancer.PauseMoves{Paused: true})
-	assert.Equal(t, []orchestratorEffect{stopRebalance{"r1"}}, m.failover(3))
+	assert.Equal(t, []orchestratorEffect{stopRebalance{Run: "r1"}}, m.failover(3))
 	assert.Equal(t, cluster.Stopping, m.state)
 	assert.Equal(t, []orchestratorEffect{interruptJanitor{}}, m.handleRebalanceEnd("r1", cluster.Stopped))
 
 	m = newOrchestratorMachine()
-	m.start(1, "r1")
+	m.start(1, "r1", rebalancer.Rebalance)
 	m.control(2, "r1", rebalancer.PauseMoves{Paused: true})
 	_, begun := m.failoverAfter(3, "r1")
 	assert.True(t, begun, "all moves of a graceful failover were under way when it was paused")
@@ -179,18 +191,22 @@ func TestAFailoverStopsAPausedRebalance(t *testing.T) {
 // callers in these steps have the IDs 1 to 9, and the caller of the event under test has 50.
 var orchestratorStates = map[string]func(m *orchestratorMachine){
 	"idle":                      func(*orchestratorMachine) {},
-	"janitor runs":              func(m *orchestratorMachine) { m.wantJanitor(1, janitor.ReasonDemand) },
-	"rebalancing":               func(m *orchestratorMachine) { m.start(1, "r1") },
-	"rebalancing, janitor runs": func(m *orchestratorMachine) { m.wantJanitor(1, janitor.ReasonDemand); m.start(2, "r1") },
+	"janitor runs":              func(m *orchestratorMachine) { m.wantJanitor(wishDemand.by(1)) },
+	"rebalancing":               func(m *orchestratorMachine) { m.start(1, "r1", rebalancer.Rebalance) },
+	"rebalancing, janitor runs": func(m *orchestratorMachine) { m.wantJanitor(wishDemand.by(1)); m.start(2, "r1", rebalancer.Rebalance) },
 	"paused": func(m *orchestratorMachine) {
-		m.start(1, "r1")
+		m.start(1, "r1", rebalancer.Rebalance)
 		m.control(2, "r1", rebalancer.PauseMoves{Paused: true})
 	},
-	"stopping":                 func(m *orchestratorMachine) { m.start(1, "r1"); m.stop(2, "r1") },
-	"stopping, failover waits": func(m *orchestratorMachine) { m.start(1, "r1"); m.failover(2) },
+	"stopping":                 func(m *orchestratorMachine) { m.start(1, "r1", rebalancer.Rebalance); m.stop(2, "r1") },
+	"stopping, failover waits": func(m *orchestratorMachine) { m.start(1, "r1", rebalancer.Rebalance); m.failover(2) },
 	"failing over, not begun":  func(m *orchestratorMachine) { m.failover(1) },
 	"failing over":             func(m *orchestratorMachine) { m.failover(1); m.handleJanitorInterrupted() },
-	"failing over, gracefully": func(m *orchestratorMachine) { m.start(1, "r1"); m.failoverAfter(2, "r1"); m.handleJanitorInterrupted() },
+	"failing over, gracefully": func(m *orchestratorMachine) {
+		m.start(1, "r1", rebalancer.Rebalance)
+		m.failoverAfter(2, "r1")
+		m.handleJanitorInterrupted()
+	},
 	"changing":                 func(m *orchestratorMachine) { m.change(1); m.handleJanitorInterrupted() },
 	"changing, failover waits": func(m *orchestratorMachine) { m.change(1); m.handleJanitorInterrupted(); m.failover(2) },
 }
@@ -213,11 +229,11 @@ var orchestratorEvents = []transition[*orchestratorMachine, orchestratorEffect]{
 	{"failover", func(m *orchestratorMachine) []orchestratorEffect { return m.failover(50) }},
 	{"give up", func(m *orchestratorMachine) []orchestratorEffect { e, _ := m.failoverAfter(50, "r1"); return e }},
 	{"change", func(m *orchestratorMachine) []orchestratorEffect { return m.change(50) }},
-	{"janitor wanted", func(m *orchestratorMachine) []orchestratorEffect { return m.wantJanitor(50, janitor.ReasonDemand) }},
-	{"link lost", func(m *orchestratorMachine) []orchestratorEffect { return m.wantJanitor(0, reasonCrashed) }},
-	{"janitor timer", func(m *orchestratorMachine) []orchestratorEffect { return m.wantJanitor(0, janitor.ReasonPeriodic) }},
+	{"janitor wanted", func(m *orchestratorMachine) []orchestratorEffect { return m.wantJanitor(wishDemand.by(50)) }},
+	{"link lost", func(m *orchestratorMachine) []orchestratorEffect { return m.wantJanitor(wishCrashed) }},
+	{"janitor timer", func(m *orchestratorMachine) []orchestratorEffect { return m.wantJanitor(wishPeriodic) }},
 	{"janitor ended", func(m *orchestratorMachine) []orchestratorEffect {
-		if !m.janitorRunning {
+		if m.current == nil {
 			return nil
 		}
 		return m.handleJanitorDone(errCleaning)
@@ -260,29 +276,29 @@ func TestOrchestratorTransitions(t *testing.T) {
 }
 
 func TestJanitorHandlesOutdatedCopiesDuringRebalance(t *testing.T) {
-	want := []orchestratorEffect{runJanitor{Reason: janitor.ReasonOutdated}}
+	want := []orchestratorEffect{runFor(wishOutdated)}
 	m := newOrchestratorMachine()
-	m.start(1, "r1")
-	assert.Empty(t, m.handleNodeReturn(false))
-	assert.Equal(t, want, m.wantJanitor(0, janitor.ReasonOutdated))
-	assert.Empty(t, m.wantJanitor(0, janitor.ReasonOutdated))
+	m.start(1, "r1", rebalancer.Rebalance)
+	assert.Empty(t, m.handleNodeReturn(false, false))
+	assert.Equal(t, want, m.wantJanitor(wishOutdated))
+	assert.Empty(t, m.wantJanitor(wishOutdated))
 	assert.Equal(t, want, m.handleJanitorDone(nil), "the first run may have missed the second node")
 	assert.Empty(t, m.handleRebalanceEnd("r1", cluster.Complete))
-	assert.Equal(t, []orchestratorEffect{runJanitor{Reason: janitor.ReasonReturned}}, m.handleJanitorDone(nil))
+	assert.Equal(t, []orchestratorEffect{runFor(wishReturned)}, m.handleJanitorDone(nil))
 }
 
 // In a maintenance window, no periodic run would make up for a dropped one.
 func TestAQueuedRunForOutdatedCopiesOutlastsTheRebalance(t *testing.T) {
-	wantDemotion := []orchestratorEffect{runJanitor{Reason: janitor.ReasonOutdated}}
+	wantDemotion := []orchestratorEffect{runFor(wishOutdated)}
 	for outcome, want := range map[cluster.Outcome][]orchestratorEffect{
 		cluster.Complete: wantDemotion,
-		cluster.Failed:   {runJanitor{Reason: reasonFailed}}, // a full run also handles the outdated copies
+		cluster.Failed:   {runFor(wishFailed)}, // a full run also handles the outdated copies
 	} {
 		m := newOrchestratorMachine()
 		m.setMaintenance(true)
-		m.start(1, "r1")
-		assert.Equal(t, wantDemotion, m.wantJanitor(0, janitor.ReasonOutdated))
-		assert.Empty(t, m.wantJanitor(0, janitor.ReasonOutdated), "a second node returns")
+		m.start(1, "r1", rebalancer.Rebalance)
+		assert.Equal(t, wantDemotion, m.wantJanitor(wishOutdated))
+		assert.Empty(t, m.wantJanitor(wishOutdated), "a second node returns")
 		assert.Empty(t, m.handleRebalanceEnd("r1", outcome))
 		assert.Equal(t, want, m.handleJanitorDone(nil))
 		assert.Empty(t, m.handleJanitorDone(nil))
@@ -291,26 +307,100 @@ func TestAQueuedRunForOutdatedCopiesOutlastsTheRebalance(t *testing.T) {
 
 func TestAMaintenanceWindowSuspendsAutomaticJanitorRuns(t *testing.T) {
 	m := newOrchestratorMachine()
-	assert.Equal(t, []orchestratorEffect{runJanitor{Reason: reasonStart}}, m.wantJanitor(0, reasonStart))
-	assert.Empty(t, m.wantJanitor(0, reasonCrashed))
+	assert.Equal(t, []orchestratorEffect{runFor(wishStart)}, m.wantJanitor(wishStart))
+	assert.Empty(t, m.wantJanitor(wishCrashed))
 	assert.Empty(t, m.setMaintenance(true))
 	assert.Empty(t, m.handleJanitorDone(nil), "nobody has asked for the next run")
-	for _, reason := range []string{janitor.ReasonPeriodic, reasonCrashed, reasonStart} {
-		assert.Empty(t, m.wantJanitor(0, reason))
+	for _, w := range []wish{wishPeriodic, wishCrashed, wishStart} {
+		assert.Empty(t, m.wantJanitor(w))
 	}
-	assert.Empty(t, m.handleNodeReturn(true))
-	assert.Equal(t, []orchestratorEffect{runJanitor{Reason: janitor.ReasonOutdated}}, m.wantJanitor(0, janitor.ReasonOutdated))
-	assert.Empty(t, m.wantJanitor(1, janitor.ReasonDemand))
-	assert.Empty(t, m.wantJanitor(0, janitor.ReasonOutdated))
-	assert.Equal(t, []orchestratorEffect{runJanitor{Reason: janitor.ReasonDemand}}, m.handleJanitorDone(nil), "a caller gets a full run")
+	assert.Empty(t, m.handleNodeReturn(true, false))
+	assert.Equal(t, []orchestratorEffect{runFor(wishOutdated)}, m.wantJanitor(wishOutdated))
+	assert.Empty(t, m.wantJanitor(wishDemand.by(1)))
+	assert.Empty(t, m.wantJanitor(wishOutdated))
+	assert.Equal(t, []orchestratorEffect{runFor(wishDemand.by(1))}, m.handleJanitorDone(nil), "a caller gets a full run")
 	m.handleJanitorDone(nil)
-	assert.Equal(t, []orchestratorEffect{runJanitor{Reason: janitor.ReasonDemand}}, m.wantJanitor(1, janitor.ReasonDemand))
+	assert.Equal(t, []orchestratorEffect{runFor(wishDemand.by(1))}, m.wantJanitor(wishDemand.by(1)))
 	m.handleJanitorDone(nil)
-	m.start(2, "r1")
-	assert.Equal(t, []orchestratorEffect{runJanitor{Reason: reasonFailed}},
+	m.start(2, "r1", rebalancer.Rebalance)
+	assert.Equal(t, []orchestratorEffect{runFor(wishFailed)},
 		m.handleRebalanceEnd("r1", cluster.Failed), "it cleans up what a command has left")
 	m.handleJanitorDone(nil)
-	m.start(3, "r2")
+	m.start(3, "r2", rebalancer.Rebalance)
 	assert.Empty(t, m.setMaintenance(false), "the rebalance comes first")
-	assert.Equal(t, []orchestratorEffect{runJanitor{Reason: reasonMaintenance}}, m.handleRebalanceEnd("r2", cluster.Complete))
+	assert.Equal(t, []orchestratorEffect{runFor(wishMaintenance)}, m.handleRebalanceEnd("r2", cluster.Complete))
+}
+
+func TestAnOperatorsQueuedDemandSurvivesACrashAndAMaintenanceWindow(t *testing.T) {
+	m := newOrchestratorMachine()
+	m.wantJanitor(wishStart)
+	m.wantJanitor(wishDemand.by(1))
+	m.wantJanitor(wishCrashed)
+	m.setMaintenance(true)
+	assert.Equal(t, []orchestratorEffect{runFor(wishDemand.by(1))}, m.handleJanitorDone(nil))
+	assert.Equal(t, []orchestratorEffect{answerCaller{ID: 1}}, m.handleJanitorDone(nil))
+}
+
+func TestADemandOutlastsTheCancellationOfItsRun(t *testing.T) {
+	for name, cancel := range map[string]func(m *orchestratorMachine) []orchestratorEffect{
+		"an engine restarts": func(m *orchestratorMachine) []orchestratorEffect {
+			m.handleNodeReturn(true, false)
+			return m.handleJanitorDone(nil)
+		},
+		"a failover": func(m *orchestratorMachine) []orchestratorEffect {
+			m.failover(2)
+			m.handleJanitorDone(nil)
+			m.handleJanitorInterrupted()
+			return m.handleOperationEnded(2)
+		},
+	} {
+		m := newOrchestratorMachine()
+		m.wantJanitor(wishDemand.by(1))
+		assert.Equal(t, []orchestratorEffect{runFor(wishDemand.by(1))}, cancel(m), name)
+	}
+}
+
+func TestADemotionWidensNoRepairInAMaintenanceWindow(t *testing.T) {
+	m := newOrchestratorMachine()
+	m.setMaintenance(true)
+	m.wantJanitor(wishOutdated)
+	m.wantJanitor(wishOutdated)
+	m.wantJanitor(created("a").by(1))
+	assert.Equal(t, []orchestratorEffect{runFor(created("a").by(1))}, m.handleJanitorDone(nil))
+}
+
+func TestEventsDoNotGrowTheQueueOfWishes(t *testing.T) {
+	m := newOrchestratorMachine()
+	for range 100 {
+		m.handleCrashesOver()
+		m.handleNodeReturn(true, true)
+	}
+	assert.Len(t, m.queued, 2)
+}
+
+func TestARequestWaitsForItsTurnBehindShortOperations(t *testing.T) {
+	m := newOrchestratorMachine()
+	assert.Equal(t, []orchestratorEffect{answerCaller{ID: 1}}, m.awaitTurn(turn{caller: 1}), "the operation has just ended")
+	m.beginBucket()
+	assert.Equal(t, []orchestratorEffect{answerCaller{ID: 2, Err: ErrBucketBeingCreated}}, starting(m, 2, "r1"))
+	m.change(3)
+	assert.Empty(t, m.awaitTurn(turn{caller: 4, awaitsBuckets: true}))
+	assert.Empty(t, m.awaitTurn(turn{caller: 5}))
+	assert.Equal(t, []orchestratorEffect{runFor(wishMembers), answerCaller{ID: 5}}, m.handleOperationEnded(3),
+		"the bucket's creator must not wait for itself")
+	assert.Equal(t, []orchestratorEffect{answerCaller{ID: 4}}, m.endBucket())
+	assert.Empty(t, m.turns)
+}
+
+func TestOnlyAnAutomaticRebalanceYields(t *testing.T) {
+	m := newOrchestratorMachine()
+	m.start(1, "r1", rebalancer.Rebuild)
+	assert.Equal(t, []orchestratorEffect{stopRebalance{"r1", ErrYielded}}, m.yield(2))
+	assert.Empty(t, m.yield(3), "it is stopping already")
+	m.handleRebalanceEnd("r1", cluster.Stopped)
+	assert.Equal(t, []orchestratorEffect{handleCallAgain{2}, handleCallAgain{3}}, m.endYield())
+
+	m.start(4, "r2", rebalancer.Rebalance)
+	assert.Equal(t, []orchestratorEffect{handleCallAgain{5}}, m.yield(5))
+	assert.Equal(t, cluster.Rebalancing, m.state)
 }

@@ -97,13 +97,11 @@ type Control struct {
 	// concurrent creation. It also makes the engines get edits in the order in which the edits were
 	// stored.
 	bucketEdits enginecmd.KeyedLock
-	// storingBucket is held by [Control.storeNewBucket], so that a node's removal can wait for a
+	// storingBucket is held by [NewBucket.Store], so that a node's removal can wait for a
 	// bucket that is about to be stored.
 	storingBucket enginecmd.KeyedLock
-	// unreadyBuckets is the number of new buckets that are being stored, or that the janitor has
-	// yet to set up. A call that starts a rebalance has to wait until it is 0, because the
-	// rebalance could miss such a bucket, and would keep the janitor from setting it up.
-	unreadyBuckets atomic.Int32
+	// isCreatingBucket is true while the machine counts new buckets. Only the process sets it.
+	isCreatingBucket atomic.Bool
 	// additions has a lock for each node that is being added.
 	additions enginecmd.KeyedLock
 }
@@ -266,12 +264,7 @@ func (c *Control) Start(ctx context.Context, run *Run, order rebalancer.Order) e
 
 // Repair implements Cluster.Janitor.
 func (c *Control) Repair(ctx context.Context) (cluster.JanitorReport, error) {
-	return c.repair(ctx, janitor.ReasonDemand)
-}
-
-// repair runs the janitor on the given buckets, or on all buckets if none are given.
-func (c *Control) repair(ctx context.Context, reason string, buckets ...string) (cluster.JanitorReport, error) {
-	return actors.Call[cluster.JanitorReport](ctx, c.orchestrator(), janitor.Request{Reason: reason, Buckets: buckets})
+	return actors.Call[cluster.JanitorReport](ctx, c.orchestrator(), wishDemand)
 }
 
 // State implements Cluster.State.

@@ -21,6 +21,10 @@ type retryMachine struct {
 	// checking says whether the state of the cluster is being read, and why: either to record the
 	// state just after the failure, or to compare it with that record before the retry.
 	checking retryChecking
+	// inMaintenance means that a maintenance window is open. A retry that becomes due meanwhile
+	// starts when the window ends, so its timer is kept in the field held.
+	inMaintenance bool
+	held          int
 }
 
 // retryOperation is a rebalance to retry.
@@ -167,8 +171,18 @@ func (m *retryMachine) handleDue(timer int) []retryEffect {
 	if m.state != cluster.RetryPending || timer != m.timer || m.checking != notChecking {
 		return nil
 	}
+	if m.inMaintenance {
+		m.held = timer
+		return nil
+	}
 	m.checking = checkingRetry
 	return []retryEffect{readRetryCheck{m.wanted.Request}}
+}
+
+// setMaintenance handles the beginning and the end of a maintenance window.
+func (m *retryMachine) setMaintenance(on bool) []retryEffect {
+	m.inMaintenance = on
+	return m.handleDue(m.held)
 }
 
 // recordRetry records that the pending retry is starting, as the rebalance with the given ID.

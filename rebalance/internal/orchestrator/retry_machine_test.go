@@ -108,6 +108,16 @@ func TestRetryTransitions(t *testing.T) {
 	}.check(t, "testdata/transitions/retry")
 }
 
+func TestARetryThatIsDueInAMaintenanceWindowStartsAtItsEnd(t *testing.T) {
+	m := newRetryMachine(cluster.RetryConfig{})
+	m.handleInterrupted(retryOperation{First: "r1"})
+	assert.Empty(t, m.setMaintenance(true))
+	assert.Empty(t, m.setMaintenance(false), "it isn't due yet")
+	m.setMaintenance(true)
+	assert.Empty(t, m.handleDue(m.timer))
+	assert.Equal(t, []retryEffect{readRetryCheck{}}, m.setMaintenance(false))
+}
+
 func TestRetryIsOffByDefault(t *testing.T) {
 	m := newRetryMachine(cluster.RetryConfig{})
 	assert.Empty(t, m.handleRebalanceEnd("r1", cluster.Failed, rebalancer.Order{}, cluster.NormalRebalance))
