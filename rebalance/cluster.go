@@ -16,6 +16,7 @@ import (
 	"github.com/shearpin/shearpin/actors"
 	"github.com/shearpin/shearpin/actors/task"
 	"github.com/shearpin/shearpin/dcp"
+	"github.com/shearpin/shearpin/rebalance/internal/bucketadmin"
 	"github.com/shearpin/shearpin/rebalance/internal/cache"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
 	"github.com/shearpin/shearpin/rebalance/internal/clientcheck"
@@ -30,6 +31,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/janitor"
 	"github.com/shearpin/shearpin/rebalance/internal/mgmt"
 	"github.com/shearpin/shearpin/rebalance/internal/mirror"
+	"github.com/shearpin/shearpin/rebalance/internal/nodeadmin"
 	"github.com/shearpin/shearpin/rebalance/internal/nodes"
 	"github.com/shearpin/shearpin/rebalance/internal/orchestrator"
 	"github.com/shearpin/shearpin/rebalance/internal/planner"
@@ -108,6 +110,8 @@ type Cluster struct {
 	planner     *planner.Planner
 	janitor     *janitor.Janitor
 	control     *orchestrator.Control
+	bucketAdmin *bucketadmin.Admin
+	nodeAdmin   *nodeadmin.Admin
 	inspector   *inspect.Inspector
 	comparer    *comparison.Comparer
 	scrubber    *scrub.Scrubber
@@ -180,7 +184,7 @@ func openCluster(ctx context.Context, config Config, sources *tlsSources) (*Clus
 	c.nodes.Warmups.Total, c.janitor.TotalSave = given.Ready > 0, given.Apply > 0
 	c.owner, c.sources, c.janitor.DivergedFolder = &owner, sources, folder
 	c.own, c.leadership.Volatile = own, isVolatile
-	port := &clientPort{c.config, c.buckets, c.publisher, c.nodes, c.users, c.control}
+	port := &clientPort{c.config, c.buckets, c.publisher, c.nodes, c.users, c.bucketAdmin}
 	if c.management, err = port.open(ctx); err != nil {
 		return nil, errors.Join(err, c.system.Close(ctx), c.closeStore())
 	}
@@ -294,7 +298,7 @@ func (c *Cluster) load(ctx context.Context) error {
 		c.janitor.LoadStalls,
 		c.takeTerm,
 		func(ctx context.Context) error { return c.members.AnnounceMoves(ctx, c.buckets.Buckets) },
-		c.control.DoubtRestoredRecords,
+		c.bucketAdmin.DoubtRestoredRecords,
 		c.nodes.ResumeErasures,
 		c.inspector.Observe,
 		c.registerMetrics,

@@ -36,7 +36,7 @@ import (
 func (c *Cluster) CreateBucket(ctx context.Context, config BucketConfig) error {
 	return c.do(ctx, func(ctx context.Context) error {
 		return c.control.InTurn(ctx, func(ctx context.Context) error {
-			return c.control.CreateBucket(ctx, deep.Copy(config))
+			return c.bucketAdmin.CreateBucket(ctx, deep.Copy(config))
 		})
 	})
 }
@@ -56,7 +56,7 @@ func (c *Cluster) CreateBucket(ctx context.Context, config BucketConfig) error {
 // it succeeds.
 func (c *Cluster) EditBucket(ctx context.Context, bucket string, edit BucketEdit) (BucketChange, error) {
 	return ask(ctx, c, func(ctx context.Context) (BucketChange, error) {
-		return c.control.EditBucket(ctx, bucket, deep.Copy(edit))
+		return c.bucketAdmin.EditBucket(ctx, bucket, deep.Copy(edit))
 	})
 }
 
@@ -65,7 +65,7 @@ func (c *Cluster) EditBucket(ctx context.Context, bucket string, edit BucketEdit
 // expire. CheckBucketEdit doesn't check whether the bucket's nodes could accept the edit right now.
 func (c *Cluster) CheckBucketEdit(ctx context.Context, bucket string, edit BucketEdit) (BucketChange, error) {
 	return ask(ctx, c, func(ctx context.Context) (BucketChange, error) {
-		return c.control.CheckBucketEdit(ctx, bucket, deep.Copy(edit))
+		return c.bucketAdmin.CheckBucketEdit(ctx, bucket, deep.Copy(edit))
 	})
 }
 
@@ -73,7 +73,7 @@ func (c *Cluster) CheckBucketEdit(ctx context.Context, bucket string, edit Bucke
 // also warns if the buckets' memory quotas are too large for a machine. The list is usually empty.
 // No node is queried.
 func (c *Cluster) BucketLimits(ctx context.Context, bucket string) ([]string, error) {
-	return ask(ctx, c, func(ctx context.Context) ([]string, error) { return c.control.BucketLimits(ctx, bucket) })
+	return ask(ctx, c, func(ctx context.Context) ([]string, error) { return c.bucketAdmin.BucketLimits(ctx, bucket) })
 }
 
 // AcknowledgeLosses clears a bucket's warnings about possible data loss from its status and its
@@ -143,7 +143,7 @@ func isConfirmed(options []EraseOption) bool {
 
 func (c *Cluster) erase(ctx context.Context, bucket string, deletes bool, options []EraseOption) (BucketChange, error) {
 	return askRetrying(ctx, c, func(ctx context.Context) (BucketChange, error) {
-		return c.control.Erase(ctx, bucket, deletes, isConfirmed(options))
+		return c.bucketAdmin.Erase(ctx, bucket, deletes, isConfirmed(options))
 	})
 }
 
@@ -183,7 +183,9 @@ func (c *Cluster) Adopt(ctx context.Context, bucket string, options ...AdoptOpti
 			option(&a)
 		}
 	}
-	adopt := func(ctx context.Context) error { return c.control.Adopt(ctx, bucket, deep.Copy(a.without), a.disaster) }
+	adopt := func(ctx context.Context) error {
+		return c.bucketAdmin.Adopt(ctx, bucket, deep.Copy(a.without), a.disaster)
+	}
 	return c.do(ctx, func(ctx context.Context) error { return c.control.InTurn(ctx, adopt) })
 }
 

@@ -79,7 +79,7 @@ func (c *Cluster) DeleteCollection(ctx context.Context, bucket, name string, opt
 
 func (c *Cluster) changeCollections(ctx context.Context, bucket string, edit collections.Edit) (CollectionChange, error) {
 	err := c.do(ctx, func(ctx context.Context) error {
-		_, err := c.control.ChangeCollections(ctx, bucket, edit)
+		_, err := c.bucketAdmin.ChangeCollections(ctx, bucket, edit)
 		return err
 	})
 	if errors.Is(err, collections.ErrIncomplete) {

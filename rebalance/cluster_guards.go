@@ -101,7 +101,7 @@ func (c *Cluster) proveOwner(ctx context.Context, wanted []Node) (result Reconci
 	if slices.Equal(wanted, o.refused) && time.Now().Before(o.retry) {
 		return Reconciliation{Loss: foreign}, nil
 	}
-	hasData, silent, err := c.control.FindData(ctx, wanted)
+	hasData, silent, err := c.nodeAdmin.FindData(ctx, wanted)
 	if o.isProved = slices.Contains(slices.Collect(maps.Values(hasData)), true); o.isProved || err != nil {
 		return result, err
 	}
@@ -204,7 +204,7 @@ func (c *Cluster) refuseLiveEngines(ctx context.Context, moves map[Node]string) 
 	}
 	var checks task.ErrGroup
 	for member, addr := range moves {
-		checks.Go(func() error { return c.control.RefuseLiveEngine(ctx, member, addr) })
+		checks.Go(func() error { return c.nodeAdmin.RefuseLiveEngine(ctx, member, addr) })
 	}
 	return errors.Join(checks.Wait(), root.Stop(ctx, actors.Shutdown))
 }

@@ -37,7 +37,7 @@ import (
 //     says what would happen.
 func (c *Cluster) KeepCopy(ctx context.Context, bucket string, choice CopyChoice) (*Run, error) {
 	run, err := askRetrying(ctx, c, func(ctx context.Context) (*orchestrator.Run, error) {
-		return c.control.KeepCopy(ctx, bucket, deep.Copy(choice), c.comparer.VerifyReplicas)
+		return c.bucketAdmin.KeepCopy(ctx, bucket, deep.Copy(choice), c.comparer.VerifyReplicas)
 	})
 	return (*Run)(run), err
 }

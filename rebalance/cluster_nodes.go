@@ -39,7 +39,7 @@ func (c *Cluster) AddNode(ctx context.Context, node Node) error {
 		if err := c.checkSeeds(ctx); err != nil {
 			return err
 		}
-		return c.control.AddNode(ctx, node)
+		return c.nodeAdmin.AddNode(ctx, node)
 	})
 }
 
@@ -66,7 +66,7 @@ func (c *Cluster) RemoveNode(ctx context.Context, name string) error {
 // RemoveNodeWith is like [Cluster.RemoveNode], but can accept the loss of data that only the node
 // has. Whatever can be saved is still saved.
 func (c *Cluster) RemoveNodeWith(ctx context.Context, name string, removal Removal) error {
-	return c.changeRetrying(ctx, func(ctx context.Context) error { return c.control.RemoveNode(ctx, name, removal) })
+	return c.changeRetrying(ctx, func(ctx context.Context) error { return c.nodeAdmin.RemoveNode(ctx, name, removal) })
 }
 
 // AddBackOption is an option of [Cluster.AddBack].
@@ -96,7 +96,7 @@ func (c *Cluster) AddBack(ctx context.Context, name string, options ...AddBackOp
 			}
 		}
 	}
-	return c.changeRetrying(ctx, func(ctx context.Context) error { return c.control.AddBack(ctx, name, edit) })
+	return c.changeRetrying(ctx, func(ctx context.Context) error { return c.nodeAdmin.AddBack(ctx, name, edit) })
 }
 
 // Failover removes nodes from all maps at once, whether they are up or down. For each vbucket that
@@ -128,7 +128,9 @@ func (c *Cluster) AddBack(ctx context.Context, name string, options ...AddBackOp
 // the nodes still work, use [Cluster.GracefulFailover] instead, which loses nothing. For a dry run,
 // use [Cluster.CheckFailover].
 func (c *Cluster) Failover(ctx context.Context, request FailoverRequest) (*FailoverReport, error) {
-	return ask(ctx, c, func(ctx context.Context) (*FailoverReport, error) { return c.control.Failover(ctx, deep.Copy(request)) })
+	return ask(ctx, c, func(ctx context.Context) (*FailoverReport, error) {
+		return c.nodeAdmin.Failover(ctx, deep.Copy(request))
+	})
 }
 
 // CheckFailover is a dry run of [Cluster.Failover]. It changes nothing, and returns the report that
@@ -139,7 +141,7 @@ func (c *Cluster) Failover(ctx context.Context, request FailoverRequest) (*Failo
 // depend on it are listed as refused, although a real failover may manage without that node.
 func (c *Cluster) CheckFailover(ctx context.Context, request FailoverRequest) (*FailoverReport, error) {
 	return ask(ctx, c, func(ctx context.Context) (*FailoverReport, error) {
-		return c.control.CheckFailover(ctx, deep.Copy(request))
+		return c.nodeAdmin.CheckFailover(ctx, deep.Copy(request))
 	})
 }
 
@@ -151,7 +153,7 @@ func (c *Cluster) CheckFailover(ctx context.Context, request FailoverRequest) (*
 // [Cluster.Failover], including *[UnsafeFailover] if the nodes have the only copy of a vbucket.
 func (c *Cluster) GracefulFailover(ctx context.Context, nodes []string) (*Run, error) {
 	run, err := askRetrying(ctx, c, func(ctx context.Context) (*orchestrator.Run, error) {
-		return c.control.GracefulFailover(ctx, slices.Clone(nodes))
+		return c.nodeAdmin.GracefulFailover(ctx, slices.Clone(nodes))
 	})
 	return (*Run)(run), err
 }
@@ -162,7 +164,7 @@ func (c *Cluster) GracefulFailover(ctx context.Context, nodes []string) (*Run, e
 // that holds a bucket is down.
 func (c *Cluster) CheckGracefulFailover(ctx context.Context, nodes []string) (*FailoverReport, error) {
 	return askRetrying(ctx, c, func(ctx context.Context) (*FailoverReport, error) {
-		return c.control.CheckGracefulFailover(ctx, slices.Clone(nodes))
+		return c.nodeAdmin.CheckGracefulFailover(ctx, slices.Clone(nodes))
 	})
 }
 
@@ -179,7 +181,7 @@ func (c *Cluster) CheckGracefulFailover(ctx context.Context, nodes []string) (*F
 // [Cluster.PromoteKept]. Like [Cluster.RemoveNode], Promote fails while another operation is
 // running.
 func (c *Cluster) Promote(ctx context.Context, bucket string, vb uint16, node string) error {
-	return c.changeRetrying(ctx, func(ctx context.Context) error { return c.control.Promote(ctx, bucket, vb, node) })
+	return c.changeRetrying(ctx, func(ctx context.Context) error { return c.nodeAdmin.Promote(ctx, bucket, vb, node) })
 }
 
 // PromoteKept makes a node's diverged copies active, and returns a description of them. A copy is
@@ -193,7 +195,7 @@ func (c *Cluster) Promote(ctx context.Context, bucket string, vb uint16, node st
 // promote. Like [Cluster.RemoveNode], PromoteKept fails while another operation is running.
 func (c *Cluster) PromoteKept(ctx context.Context, bucket string, request KeptPromotion) (Divergence, error) {
 	return askRetrying(ctx, c, func(ctx context.Context) (Divergence, error) {
-		return c.control.PromoteKept(ctx, bucket, deep.Copy(request))
+		return c.nodeAdmin.PromoteKept(ctx, bucket, deep.Copy(request))
 	})
 }
 
@@ -230,7 +232,7 @@ func (c *Cluster) EditNode(ctx context.Context, name string, edit NodeEdit) erro
 // none. This lets nodes swap addresses; the manager then tells their engines apart by the vbucket
 // copies that each one holds.
 func (c *Cluster) EditNodes(ctx context.Context, edits map[string]NodeEdit) error {
-	return c.changeRetrying(ctx, func(ctx context.Context) error { return c.control.EditNodes(ctx, deep.Copy(edits)) })
+	return c.changeRetrying(ctx, func(ctx context.Context) error { return c.nodeAdmin.EditNodes(ctx, deep.Copy(edits)) })
 }
 
 // SetAutoFailover changes the automatic failover settings; zero fields keep their value. Every node

@@ -11,6 +11,7 @@ import (
 	"github.com/shearpin/shearpin/actors"
 	"github.com/shearpin/shearpin/dcp"
 	"github.com/shearpin/shearpin/dcp/kv"
+	"github.com/shearpin/shearpin/rebalance/internal/bucketadmin"
 	"github.com/shearpin/shearpin/rebalance/internal/bucketworker"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
 	"github.com/shearpin/shearpin/rebalance/internal/compaction"
@@ -25,6 +26,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/health"
 	"github.com/shearpin/shearpin/rebalance/internal/inspect"
 	"github.com/shearpin/shearpin/rebalance/internal/janitor"
+	"github.com/shearpin/shearpin/rebalance/internal/nodeadmin"
 	"github.com/shearpin/shearpin/rebalance/internal/nodes"
 	"github.com/shearpin/shearpin/rebalance/internal/orchestrator"
 	"github.com/shearpin/shearpin/rebalance/internal/planner"
@@ -152,6 +154,8 @@ func newCluster(config Config, documents *store.Buckets, connect network) *Clust
 	c.compactor = c.newCompactor(documents)
 	c.fences = c.newFences()
 	c.control = c.newControl(snapshot)
+	c.bucketAdmin, c.nodeAdmin = c.newBucketAdmin(snapshot), c.newNodeAdmin()
+	c.control.ConfirmTTLs, c.control.RemoveNode = c.bucketAdmin.ConfirmTTLs, c.nodeAdmin.RemoveInTurn
 	c.autoFailover = c.newAutoFailover(snapshot)
 	c.clientCheck = c.newClientCheck()
 	c.inspector = c.newInspector(snapshot)
@@ -335,11 +339,8 @@ func (c *Cluster) newControl(snapshot *orchestrator.Snapshot) *orchestrator.Cont
 	return orchestrator.New(&orchestrator.Parts{
 		System: c.system, Limits: c.limits, Log: c.log, Settings: &c.settings, Throttle: &c.throttle, Store: c.store,
 		Members: c.members, Buckets: c.buckets,
-		Staleness: n.Staleness, Workers: n.Workers, Creator: n.Creator,
-		Demoter: n.Demoter, Durable: &n.Durable, Engines: n.Engines, Eraser: n.Eraser, Mirror: c.mirror, Unknown: n.Unknown,
-		Router: c.router, Retirer: n.Retirer, Guard: n.Guard, Leadership: c.leadership, NodeStatuses: n.NodeStatuses, Warmups: n.Warmups,
+		Workers: n.Workers, Creator: n.Creator, Eraser: n.Eraser, Unknown: n.Unknown, NodeStatuses: n.NodeStatuses,
 		Events: c.events, ReplicationEvents: c.replicationEvents, NodesChanged: c.nodesChanged, NodesReturned: c.nodesReturned,
-		RevokeRoles: c.users.RevokeBucket,
 		Rebalances: &rebalancer.Parts{
 			Limits: c.limits, Log: c.log, Settings: &c.settings, Throttle: &c.throttle, Members: c.members, Buckets: c.buckets,
 			Workers: n.Workers, Router: c.router, Guard: n.Guard, Health: c.health, Needed: n.Needed(c.nodesChanged),
@@ -350,9 +351,31 @@ func (c *Cluster) newControl(snapshot *orchestrator.Snapshot) *orchestrator.Cont
 			Limits: c.limits, Log: c.log, Members: c.members, Buckets: c.buckets, Guard: n.Guard, Router: c.router, Health: c.health,
 			Repairer: c.janitor.Repairer, Events: c.events, Automatic: actors.NewBus[FailoverEnded](),
 		},
-		Planner: c.planner, Janitor: c.janitor, Publisher: c.publisher, Maintenance: c.maintenance, Fences: c.fences,
-		Snapshot: snapshot, Resumes: c.members.AllWithAgents, Seed: c.config.Seed, ClosedError: c.closedError,
+		Planner: c.planner, Janitor: c.janitor, Maintenance: c.maintenance,
+		Snapshot: snapshot, Resumes: c.members.AllWithAgents, ClosedError: c.closedError,
 	})
+}
+
+func (c *Cluster) newBucketAdmin(snapshot *orchestrator.Snapshot) *bucketadmin.Admin {
+	n := c.nodes
+	return &bucketadmin.Admin{
+		Orchestrator: c.control, Snapshot: snapshot, Limits: c.limits, Log: c.log.With("part", orchestrator.Name), Events: c.events,
+		Members: c.members, Buckets: c.buckets,
+		Staleness: n.Staleness, Workers: n.Workers, Creator: n.Creator, Durable: &n.Durable, Engines: n.Engines, Unknown: n.Unknown,
+		Guard: n.Guard, Eraser: n.Eraser, Mirror: c.mirror, NodeStatuses: n.NodeStatuses, RevokeRoles: c.users.RevokeBucket,
+		Rebalances: c.control.Rebalances, Planner: c.planner, Janitor: c.janitor, Fences: c.fences, Publisher: c.publisher,
+		Seed: c.config.Seed,
+	}
+}
+
+func (c *Cluster) newNodeAdmin() *nodeadmin.Admin {
+	n := c.nodes
+	return &nodeadmin.Admin{
+		Orchestrator: c.control, System: c.system, Log: c.log.With("part", orchestrator.Name), Members: c.members, Buckets: c.buckets,
+		Workers: n.Workers, Creator: n.Creator, Demoter: n.Demoter, Warmups: n.Warmups, Engines: n.Engines, Unknown: n.Unknown,
+		Router: c.router, Retirer: n.Retirer, Guard: n.Guard, Leadership: c.leadership, NodeStatuses: n.NodeStatuses,
+		Rebalances: c.control.Rebalances, Planner: c.planner, Janitor: c.janitor, Failovers: c.control.Failovers, Publisher: c.publisher,
+	}
 }
 
 func (c *Cluster) newFences() *fence.Keeper {
@@ -371,7 +394,8 @@ func (c *Cluster) newAutoFailover(snapshot *orchestrator.Snapshot) *healing.Serv
 		Members: c.members, Buckets: c.buckets, Maintenance: c.maintenance, Commanded: catalog.KeepAutoFailover(c.store), Shared: shared,
 		Health: c.health, Agents: c.router.Remote, Guard: c.nodes.Guard, Warmups: c.nodes.Warmups,
 		Voters: c.voters, Managers: c.managerProblems,
-		Orchestrator: c.control, Snapshot: snapshot.View, Failovers: c.control.Failovers, Planner: c.planner, Janitor: c.janitor,
+		Orchestrator: c.control, NodeAdmin: c.nodeAdmin, Snapshot: snapshot.View,
+		Failovers: c.control.Failovers, Planner: c.planner, Janitor: c.janitor,
 	}}
 }
 
@@ -386,7 +410,7 @@ func (c *Cluster) newInspector(snapshot *orchestrator.Snapshot) *inspect.Inspect
 		UsersBehind: c.users.Behind, AgentAnswers: c.router.Remote.Answers,
 		Differences: n.Reported.Differences, ClientCheck: c.clientCheck.Report, Findings: c.buckets.Findings,
 		Orchestrator: c.control, AutoFailover: c.autoFailover, Snapshot: snapshot.View, Contested: c.janitor.Standalone.Contested,
-		Safety: c.janitor.Repairer.Safety, FailoverLosses: c.control.Failovers.KnownLosses,
+		LimitsOf: c.bucketAdmin.LimitsOf, Safety: c.janitor.Repairer.Safety, FailoverLosses: c.control.Failovers.KnownLosses,
 	}, c.config.EventLog)
 }
 

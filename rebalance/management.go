@@ -11,12 +11,12 @@ import (
 
 	"github.com/shearpin/shearpin/actors/task"
 	"github.com/shearpin/shearpin/dcp/kv"
+	"github.com/shearpin/shearpin/rebalance/internal/bucketadmin"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
 	"github.com/shearpin/shearpin/rebalance/internal/collections"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 	"github.com/shearpin/shearpin/rebalance/internal/mgmt"
 	"github.com/shearpin/shearpin/rebalance/internal/nodes"
-	"github.com/shearpin/shearpin/rebalance/internal/orchestrator"
 	"github.com/shearpin/shearpin/rebalance/internal/publish"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/engine"
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
@@ -33,7 +33,7 @@ type clientPort struct {
 	publisher *publish.Publisher
 	nodes     *nodes.Nodes
 	users     *users.Service
-	control   *orchestrator.Control
+	admin     *bucketadmin.Admin
 }
 
 // open starts the server for the management port. It returns nil, nil if the port is disabled.
@@ -269,7 +269,7 @@ func (p *clientPort) Manifest(ctx context.Context, bucket string) (collections.M
 
 // Change implements [mgmt.Collections].
 func (p *clientPort) Change(ctx context.Context, bucket string, edit collections.Edit) (uid uint64, err error) {
-	return p.control.ChangeCollections(ctx, bucket, edit)
+	return p.admin.ChangeCollections(ctx, bucket, edit)
 }
 
 // MayChange implements [mgmt.Collections]. It returns nil if the user may change the bucket's

@@ -37,8 +37,8 @@ var askedBy = map[string][]string{
 	"engines.problem":  {"rebalance/internal/nodes/guard.go"},
 	"staleness.fact":   {"rebalance/internal/nodes/guard.go"},
 	"eraser.Check":     {"rebalance/internal/nodes/guard.go", "rebalance/internal/nodes/staleness.go"},
-	"engines.LastSeen": {"rebalance/internal/orchestrator/engine_check.go"},
-	"nodes.Adopt":      {"rebalance/internal/orchestrator/adopt.go"},
+	"engines.LastSeen": {"rebalance/internal/nodeadmin/engine_check.go"},
+	"nodes.Adopt":      {"rebalance/internal/bucketadmin/adopt.go"},
 	"nodes.Publish":    {"rebalance/cluster_parts.go"},
 	"commands.Send":    {"rebalance/cluster_parts.go"},
 }

@@ -44,6 +44,7 @@ var layers = [][]string{
 	{"~cache", "~comparison", "~failover", "~fence", "~janitor", "~planner", "~scrub"},
 	{"~rebalancer"},
 	{"~orchestrator"},
+	{"~bucketadmin", "~nodeadmin"},
 	{"~healing", "~inspect"},
 	{"rebalance"},
 	{testKit},

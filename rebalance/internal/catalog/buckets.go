@@ -105,6 +105,16 @@ func Needs(doc store.BucketDoc, node string) bool {
 	return slices.Contains(doc.Servers, node) || slices.Contains(doc.Map.Nodes(), node) || slices.Contains(doc.Target.Nodes(), node)
 }
 
+// Lost returns the vbuckets of a bucket that have no copy in its map.
+func Lost(doc store.BucketDoc) (lost []uint16) {
+	for vb, chain := range doc.Map {
+		if len(chain.Members()) == 0 {
+			lost = append(lost, uint16(vb))
+		}
+	}
+	return lost
+}
+
 // RecordLimit is the timeout for reading or writing a record in the store. Without it, a hanging
 // store would keep an operation from ever ending.
 const RecordLimit = 5 * time.Second

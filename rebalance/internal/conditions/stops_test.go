@@ -69,6 +69,7 @@ func TestEverythingBlocksAStopUnlessItIsExcused(t *testing.T) {
 	lag := func(_ *status, b *bucket) { b.Map.OutOfSync = 1 }
 	notDurable := func(_ *status, b *bucket) { b.Map.NotDurable = 1 }
 	cache := func(_ *status, b *bucket) { b.Eviction = cluster.AutoDelete }
+	secondBucket := func(s *status, b *bucket) { s.Buckets, b.Name = []bucket{*b}, "carts" }
 	outOfMemory := all(ails(n0, cluster.NodeFull), lag, notDurable, func(_ *status, b *bucket) { b.OutOfMemory = []string{"n0"} })
 	const certificate, connection, traffic = cluster.ProblemCertificate, cluster.ProblemConnection, cluster.ProblemTraffic
 
@@ -115,7 +116,7 @@ func TestEverythingBlocksAStopUnlessItIsExcused(t *testing.T) {
 		"a full bucket":           {outOfMemory, "xxx xx x x"},
 		"a full cache":            {all(cache, outOfMemory), "xxx xx x -"},
 		"a cache on a full disk":  {all(cache, ails(n0, cluster.NodeFull)), "xxx xx x x"},
-		"a full cache and bucket": {all(outOfMemory, func(s *status, b *bucket) { s.Buckets, b.Name = []bucket{*b}, "carts" }, cache), "xxx xx x x"},
+		"a full cache and bucket": {all(outOfMemory, secondBucket, cache), "xxx xx x x"},
 		"a lagging cache":         {all(cache, lag), "xx- xx x x"},
 
 		"clients can't use n0":       {lockOut(connection, "n0"), "xxx xx x x"},

@@ -18,6 +18,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/failover"
 	"github.com/shearpin/shearpin/rebalance/internal/health"
 	"github.com/shearpin/shearpin/rebalance/internal/janitor"
+	"github.com/shearpin/shearpin/rebalance/internal/nodeadmin"
 	"github.com/shearpin/shearpin/rebalance/internal/nodes"
 	"github.com/shearpin/shearpin/rebalance/internal/orchestrator"
 	"github.com/shearpin/shearpin/rebalance/internal/planner"
@@ -56,6 +57,7 @@ type Parts struct {
 	Warmups *nodes.Warmups
 
 	Orchestrator *orchestrator.Control
+	NodeAdmin    *nodeadmin.Admin
 	Snapshot     func() orchestrator.View
 	Failovers    *failover.Failovers
 	Planner      *planner.Planner
@@ -257,7 +259,7 @@ func (s *Service) Reconcile(
 	ctx context.Context, wanted []cluster.Node, status func(context.Context) (cluster.Status, error),
 ) (result cluster.Reconciliation, err error) {
 	g := &goal{Wanted: wanted, Origin: cluster.OriginOf(ctx, "reconciliation", "to reach the wanted nodes")}
-	if g.Silent, err = s.Orchestrator.SilentNodes(ctx, wanted); err != nil {
+	if g.Silent, err = s.NodeAdmin.SilentNodes(ctx, wanted); err != nil {
 		return result, err
 	}
 	g.Now = time.Now()

@@ -225,7 +225,7 @@ func (s *Service) interrupt(ctx context.Context, next *step) error {
 // addBack makes the failed-over node next.nodes[0] an active member again.
 func (s *Service) addBack(ctx context.Context, next *step, docs []store.BucketDoc) error {
 	name := next.nodes[0]
-	if err := s.Orchestrator.Demoter.DemoteBeforeAddBack(ctx, name, docs); err != nil {
+	if err := s.NodeAdmin.Demoter.DemoteBeforeAddBack(ctx, name, docs); err != nil {
 		return err
 	}
 	if _, err := s.recheck(ctx, next); err != nil {
@@ -249,10 +249,10 @@ func (s *Service) addBack(ctx context.Context, next *step, docs []store.BucketDo
 // command carries out a step that [Service.Reconcile] has chosen to bring the cluster closer to the
 // wanted list of nodes.
 func (s *Service) command(ctx context.Context, next *step) (*orchestrator.Run, error) {
-	control, wanted := s.Orchestrator, next.basis.Goal.Wanted
+	admin, wanted := s.NodeAdmin, next.basis.Goal.Wanted
 	switch next.kind {
 	case followStep:
-		refused, err := control.FollowNodes(ctx, wanted)
+		refused, err := admin.FollowNodes(ctx, wanted)
 		if len(refused) == 0 {
 			return nil, err
 		}
@@ -261,11 +261,11 @@ func (s *Service) command(ctx context.Context, next *step) (*orchestrator.Run, e
 		}
 		return nil, refusedAddresses{err, refused}
 	case announceStep:
-		return nil, control.Republish(ctx)
+		return nil, admin.Republish(ctx)
 	case failoverStep:
 		return nil, s.failOverForGoal(ctx, next)
 	case rebalanceStep:
-		return control.CheckAndStart(ctx, next.order)
+		return s.Orchestrator.CheckAndStart(ctx, next.order)
 	}
 	if next.save != nil {
 		if err := s.saveDiverged(ctx, next); err != nil {
@@ -275,12 +275,12 @@ func (s *Service) command(ctx context.Context, next *step) (*orchestrator.Run, e
 	name := next.nodes[0]
 	switch i := slices.IndexFunc(wanted, func(n cluster.Node) bool { return n.Name == name }); next.kind {
 	case addStep:
-		return nil, control.AddNode(ctx, wanted[i])
+		return nil, admin.AddNode(ctx, wanted[i])
 	case editStep:
 		edit := cluster.NodeEdit{Group: &wanted[i].Group, Weight: &wanted[i].Weight, External: &wanted[i].External}
-		return nil, control.EditNodes(ctx, map[string]cluster.NodeEdit{name: edit})
+		return nil, admin.EditNodes(ctx, map[string]cluster.NodeEdit{name: edit})
 	case addBackStep:
-		return nil, control.AddBack(ctx, name, func(*cluster.Member) {})
+		return nil, admin.AddBack(ctx, name, func(*cluster.Member) {})
 	}
-	return nil, control.RemoveUnwanted(ctx, name)
+	return nil, admin.RemoveUnwanted(ctx, name)
 }

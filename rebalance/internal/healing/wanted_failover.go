@@ -20,7 +20,7 @@ import (
 // unsafe, it goes ahead in just those buckets that would lose no data. The refusal is still
 // returned, so that the operator can decide to override it.
 func (s *Service) failOverForGoal(ctx context.Context, next *step) error {
-	report, refusal := s.Orchestrator.Failover(ctx, cluster.FailoverRequest{Nodes: next.nodes})
+	report, refusal := s.NodeAdmin.Failover(ctx, cluster.FailoverRequest{Nodes: next.nodes})
 	switch {
 	case refusal == nil:
 		return report.Err

@@ -78,10 +78,11 @@ type Parts struct {
 	Erasures func() []store.Erasure
 	// UnknownBuckets lists the buckets that the nodes have and the store lacks.
 	UnknownBuckets func(context.Context) ([]cluster.UnknownBucket, error)
+	// LimitsOf returns the warnings that are due to a bucket's number of vbuckets or replicas.
+	LimitsOf func(store.BucketDoc) []string
 
 	Orchestrator interface {
 		HasAddedBack(ctx context.Context, doc store.BucketDoc) bool
-		LimitsOf(doc store.BucketDoc) []string
 		LastReport(ctx context.Context) (*cluster.Report, error)
 		Reports(ctx context.Context) ([]cluster.Report, error)
 	}

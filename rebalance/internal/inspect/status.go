@@ -177,7 +177,7 @@ func (in *Inspector) ReadStatus(ctx context.Context, withForecast bool) (cluster
 		status.Advice = append(status.Advice, ways...)
 		bucket.Documents, bucket.Backup = in.documents(bucket), in.Members.Latest().Backups[doc.UUID]
 		bucket.Limits = slices.Concat(
-			bucket.Limits, in.Orchestrator.LimitsOf(doc), settings.DurabilityLimits(bucket.BucketSettings, doc.Replicas))
+			bucket.Limits, in.LimitsOf(doc), settings.DurabilityLimits(bucket.BucketSettings, doc.Replicas))
 		if hold := in.Guard.Problem(nodes.Change, doc.Name, ""); hold != nil {
 			bucket.Hold = hold.Error()
 		}

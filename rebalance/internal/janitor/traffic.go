@@ -9,8 +9,8 @@ import "context"
 // so it doesn't notice such a change. forgetAdmissions therefore replaces the worker. The new one
 // asks the engine again, and the repair that follows enables traffic as it would after a restart.
 //
-// Only runs with [EnableTraffic] do this, such as those that an operator requests, since traffic may
-// have been disabled on purpose.
+// Only runs with [EnableTraffic] do this, such as those that an operator requests, since traffic
+// may have been disabled on purpose.
 func (p *process) forgetAdmissions(ctx context.Context, bucket string) {
 	for _, node := range p.Members.Active() {
 		if !p.Health.Node(node.Name).RefusesTraffic(bucket) {

@@ -80,8 +80,7 @@ func (o *orchestrator) removeNodes(ctx context.Context, order rebalancer.Order) 
 			if err := o.awaitNewBuckets(ctx); err != nil {
 				return struct{}{}, err
 			}
-			save := func() error { return o.saveOldCopies(ctx, name, cluster.Removal{AllowLoss: order.AllowLoss}) }
-			return struct{}{}, o.removeNode(ctx, name, save)
+			return struct{}{}, o.RemoveNode(ctx, name, cluster.Removal{AllowLoss: order.AllowLoss})
 		})
 		if err == nil || errors.Is(err, cluster.ErrUnknownNode) {
 			continue

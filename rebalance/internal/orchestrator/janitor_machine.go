@@ -101,7 +101,7 @@ func merge(wishes []wish) janitor.Request {
 type (
 	// runJanitor starts a janitor run. Its end is reported to
 	// orchestratorMachine.handleJanitorDone.
-	runJanitor struct{ janitor.Request }
+	runJanitor struct{ Request janitor.Request }
 	// rescheduleJanitor restarts the timer for the next periodic janitor run, with the given delay.
 	rescheduleJanitor struct{ After time.Duration }
 	// cancelJanitor cancels the current run so that the next one can start. Its end is still

@@ -308,7 +308,7 @@ func (o *orchestrator) HandleInfo(c *actors.Context, msg any) error {
 	case ttlsChecked:
 		o.confirmingTTLs = false
 		if m.again {
-			c.SendAfter(ttlCheckInterval, ttlsModified{})
+			c.SendAfter(ttlRetryInterval, ttlsModified{})
 		}
 	case janitorTick:
 		o.confirmTTLs(c)
@@ -358,6 +358,9 @@ func (o *orchestrator) handleNodeMoved(c *actors.Context, m nodeMoved) {
 		c.SendAfter(movedNodeInterval, m)
 	}
 }
+
+// NodeMoved must be called when a member has got a new address. It doesn't wait.
+func (c *Control) NodeMoved(to cluster.Node) { c.orchestrator().Send(nodeMoved{to}) }
 
 // IsReaddressed reports whether two descriptions of a node differ in an address.
 func IsReaddressed(from, to cluster.Node) bool {

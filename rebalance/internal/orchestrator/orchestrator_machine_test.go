@@ -112,7 +112,7 @@ func TestEveryCallerIsAnsweredOnce(t *testing.T) {
 					require.Empty(t, running)
 					running = m.run
 				case runJanitor:
-					require.Equal(t, e.Mode == janitor.EnableTraffic, !e.Unattended, "only demands have callers")
+					require.Equal(t, e.Request.Mode == janitor.EnableTraffic, !e.Request.Unattended, "only demands have callers")
 					require.False(t, cleaning)
 					require.Empty(t, running)
 					cleaning = true
@@ -254,7 +254,7 @@ func effectText(m *orchestratorMachine, effect orchestratorEffect) string {
 	case controlRebalance:
 		return fmt.Sprintf("%v for %d", e.Command, e.ID)
 	case runJanitor:
-		return fmt.Sprintf("janitor (%s)", e.Reason)
+		return fmt.Sprintf("janitor (%s)", e.Request.Reason)
 	case interruptJanitor:
 		return "interrupt janitor"
 	case startOperation:

@@ -23,7 +23,7 @@ func (c *Control) rebuild(ctx context.Context, request cluster.Request) (*Run, e
 	order.Avoid.Leaving = c.Members.Latest().Healing.Leaving.Emptying()
 	order.Warning = c.Planner.EngineWarning()
 	if request.Force {
-		return c.run(ctx, order)
+		return c.Begin(ctx, order)
 	}
 	docs, err := c.Buckets.List(ctx)
 	if err != nil {
@@ -39,7 +39,7 @@ func (c *Control) rebuild(ctx context.Context, request cluster.Request) (*Run, e
 	if err := c.Planner.CheckRebuildRoom(checking, docs, order.Rebuild, order.Avoid); errors.As(err, new(*cluster.NoRoomError)) {
 		return nil, err
 	}
-	return c.run(ctx, order)
+	return c.Begin(ctx, order)
 }
 
 // HasAddedBack reports whether an active member that isn't one of the bucket's servers may still

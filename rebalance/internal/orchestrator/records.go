@@ -49,7 +49,7 @@ type storedReport struct {
 //
 // If the store is replaced with an older copy, the rebalance in this record may have ended long
 // ago, and the nodes that it was removing may be in use again. It must not be continued then. So
-// [Control.discardPendingWork] clears the field Unfinished, and the rebalance is only reported as
+// [Control.ForgetUnfinished] clears the field Unfinished, and the rebalance is only reported as
 // interrupted.
 type runningRecord struct {
 	Schema int             `json:"schema"`

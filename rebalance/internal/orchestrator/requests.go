@@ -1,15 +1,14 @@
-// Package orchestrator handles all requests that change a cluster, and decides which of them may
-// run at the same time. Only one rebalance, failover or change of members runs at a time, and the
-// janitor repairs the cluster in between. The package also keeps records of rebalances in the
-// store, so that the next manager can report or continue a rebalance that was interrupted.
+// Package orchestrator decides which of the operations that change a cluster may run at the same
+// time. Only one rebalance, failover or change of members runs at a time, and the janitor repairs
+// the cluster in between. The package also keeps records of rebalances in the store, so that the
+// next manager can report or continue a rebalance that was interrupted.
 //
-// Other packages make their requests through [Control]. The decisions are made by
+// Other packages ask for their turn through [Control]. The decisions are made by
 // [orchestratorMachine], and the orchestrator's process carries them out.
 package orchestrator
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"log/slog"
 	"sync/atomic"
@@ -22,20 +21,16 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
 	"github.com/shearpin/shearpin/rebalance/internal/erase"
 	"github.com/shearpin/shearpin/rebalance/internal/failover"
-	"github.com/shearpin/shearpin/rebalance/internal/fence"
 	"github.com/shearpin/shearpin/rebalance/internal/janitor"
-	"github.com/shearpin/shearpin/rebalance/internal/mirror"
 	"github.com/shearpin/shearpin/rebalance/internal/nodes"
 	"github.com/shearpin/shearpin/rebalance/internal/planner"
-	"github.com/shearpin/shearpin/rebalance/internal/publish"
 	"github.com/shearpin/shearpin/rebalance/internal/rebalancer"
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
-	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/supervisor"
 )
 
-// Parts are the components that a manager controls, and their dependencies.
+// Parts are the orchestrator's dependencies.
 type Parts struct {
 	System   *actors.System
 	Limits   *cluster.Limits
@@ -46,23 +41,16 @@ type Parts struct {
 	Members  *catalog.Members
 	Buckets  *catalog.Buckets
 
-	Staleness    *nodes.Staleness
 	Workers      *nodes.Workers
 	Creator      *nodes.Creator
-	Demoter      *nodes.Demoter
-	Warmups      *nodes.Warmups
-	Durable      *nodes.DurableReplicas
-	Engines      *nodes.Engines
 	Eraser       *erase.Eraser
-	Mirror       *mirror.Service
 	Unknown      *nodes.UnknownBuckets
-	Router       *nodes.Router
-	Retirer      *nodes.Retirer
-	Guard        *nodes.Guard
-	Leadership   *nodes.Leadership
 	NodeStatuses func() []cluster.NodeStatus
-	// RevokeRoles takes the roles for a bucket away from all users.
-	RevokeRoles func(ctx context.Context, bucket string) error
+	// RemoveNode removes a node at the end of a rebalance, while no other operation runs.
+	RemoveNode func(ctx context.Context, name string, removal cluster.Removal) error
+	// ConfirmTTLs is called at the janitor's ticks, and after [Control.TTLsModified]. It reports
+	// whether it should be called again soon.
+	ConfirmTTLs func(ctx context.Context) (again bool)
 
 	Events            *actors.Bus[cluster.Event]
 	ReplicationEvents *actors.Bus[dcp.Event]
@@ -73,37 +61,27 @@ type Parts struct {
 	Planner       *planner.Planner
 	Janitor       *janitor.Janitor
 	Failovers     *failover.Failovers
-	Fences        *fence.Keeper
-	Publisher     *publish.Publisher
 	Maintenance   *catalog.MaintenanceWindow
 	NodesReturned *actors.Bus[nodes.NodeReturned]
 	Snapshot      *Snapshot
 	// Resumes reports whether the next manager continues a rebalance that this one leaves behind.
 	Resumes func() bool
-	// Seed breaks ties between equally good maps.
-	Seed uint64
 	// ClosedError adds [cluster.ErrClosed] to an error if the cluster has been closed.
 	ClosedError func(error) error
 }
 
-// Control handles all requests to a cluster.
+// Control is the orchestrator's interface to the other parts.
 type Control struct {
 	*Parts
 	// Runs carries the start and the end of each rebalance.
 	Runs    *actors.Bus[RunEvent]
 	log     *slog.Logger
 	records *records
-	// bucketEdits is a lock per bucket. It keeps a failed creation of a bucket from undoing a
-	// concurrent creation. It also makes the engines get edits in the order in which the edits were
-	// stored.
-	bucketEdits enginecmd.KeyedLock
 	// storingBucket is held by [NewBucket.Store], so that a node's removal can wait for a
 	// bucket that is about to be stored.
 	storingBucket enginecmd.KeyedLock
 	// isCreatingBucket is true while the machine counts new buckets. Only the process sets it.
 	isCreatingBucket atomic.Bool
-	// additions has a lock for each node that is being added.
-	additions enginecmd.KeyedLock
 }
 
 // New returns the control of a cluster. Its process must be started separately.
@@ -156,7 +134,26 @@ func (c *Control) call(ctx context.Context, msg any) error {
 // Exclusively calls change while no other operation runs. It fails if another operation is running.
 // The change continues even if ctx ends.
 func (c *Control) Exclusively(ctx context.Context, change func(ctx context.Context) error) error {
-	return c.call(ctx, operationCall{work: func(ctx context.Context) (any, error) { return nil, change(ctx) }})
+	return c.call(ctx, changeCall(change))
+}
+
+func changeCall(change func(context.Context) error) operationCall {
+	return operationCall{work: func(ctx context.Context) (any, error) { return nil, change(ctx) }}
+}
+
+// Failover stops any running rebalance, and then fails nodes over.
+func (c *Control) Failover(ctx context.Context, request catalog.Failover) (*cluster.FailoverReport, error) {
+	return actors.Call[*cluster.FailoverReport](ctx, c.orchestrator(), c.failoverCall(request))
+}
+
+// AsFailover stops any running rebalance, and then calls the given function. While that function
+// runs, the orchestrator treats it as a failover of the given nodes, and starts no other operation.
+func (c *Control) AsFailover(ctx context.Context, nodes []string, work func(context.Context) (any, error)) (any, error) {
+	return c.orchestrator().Call(ctx, operationCall{failing: nodes, work: work})
+}
+
+func (c *Control) failoverCall(request catalog.Failover) operationCall {
+	return operationCall{failing: request.Nodes, work: func(ctx context.Context) (any, error) { return c.Failovers.Run(ctx, request) }}
 }
 
 // SettingsChanged applies new settings.
@@ -167,74 +164,9 @@ func (c *Control) MaintenanceChanged(ctx context.Context) error {
 	return c.call(ctx, maintenanceChanged{})
 }
 
-// Rebalance implements Cluster.Rebalance.
-func (c *Control) Rebalance(ctx context.Context, request cluster.Request) (*Run, error) {
-	return c.CheckAndStart(ctx, rebalancer.Order{Kind: rebalancer.Rebalance, Request: request})
-}
-
-// CheckAndStart starts a rebalance, after the checks for an operator's request.
-func (c *Control) CheckAndStart(ctx context.Context, order rebalancer.Order) (*Run, error) {
-	request, err := c.checkRequest(order.Request)
-	if err != nil {
-		return nil, err
-	}
-	if request.Plan != nil {
-		if err := c.Planner.Check(ctx, request.Plan); err != nil {
-			return nil, err
-		}
-	}
-	if _, err := c.Members.TargetNodes(request.Keep); err != nil {
-		return nil, err
-	}
-	if len(request.Buckets) > 0 {
-		if _, err := c.Buckets.Choose(ctx, request.Buckets); err != nil {
-			return nil, err
-		}
-	}
-	if err := c.refuseWaiting(ctx, request); err != nil {
-		return nil, err
-	}
-	if err := c.Unknown.CheckRemoval(ctx, request.Remove...); err != nil {
-		return nil, err
-	}
-	if err := c.call(ctx, idleCall{orYielding: true}); err != nil {
-		return nil, err
-	}
-	if request.RebuildOnly {
-		return c.rebuild(ctx, request)
-	}
-	// Ignore other errors, such as a store that can't be read just now. The rebalancer repeats this
-	// check for each bucket, and reports any error then.
-	if err := c.checkExpiry(ctx, request); errors.Is(err, cluster.ErrExpiryNotConfirmed) {
-		return nil, err
-	}
-	order.RefusesExpiry = !request.AllowExpiry
-	if err := c.Planner.CheckRoom(ctx, request); err != nil {
-		return nil, err
-	}
-	order.Request = request
-	order.Warning = c.Planner.RebalanceWarning(ctx, request)
-	return c.run(ctx, order)
-}
-
-// checkRequest refuses a request that contradicts itself, and fills in Keep if the request only
-// says which nodes to remove.
-func (c *Control) checkRequest(request cluster.Request) (cluster.Request, error) {
-	if err := planner.CheckRequest(request); err != nil || len(request.Remove) == 0 || len(request.Keep) > 0 {
-		return request, err
-	}
-	if _, err := c.Members.Named(request.Remove); err != nil {
-		return request, err
-	}
-	if request.Keep = lists.Exclude(settings.NamesOf(c.Members.Active()), request.Remove...); len(request.Keep) == 0 {
-		return request, fmt.Errorf("rebalance: Request.Remove: %w", cluster.ErrNoNodesLeft)
-	}
-	return request, nil
-}
-
-// run starts a rebalance. The requester and the reason come from the [cluster.Origin] in ctx, and
-// default to those in the [rebalancer.Order].
-func (c *Control) run(ctx context.Context, order rebalancer.Order) (*Run, error) {
+// Begin starts a rebalance that has been checked. The requester and the reason come from the
+// [cluster.Origin] in ctx, and default to those in the [rebalancer.Order].
+func (c *Control) Begin(ctx context.Context, order rebalancer.Order) (*Run, error) {
 	origin := cluster.OriginOf(ctx, order.Who, order.Reason)
 	order.Who, order.Reason = origin.Who, origin.Reason
 	run := c.NewRun()
@@ -281,24 +213,6 @@ func (c *Control) SetThrottle(ctx context.Context, throttle cluster.Throttle) er
 	return c.call(ctx, throttleChanged{})
 }
 
-// Plan implements Cluster.Plan.
-func (c *Control) Plan(ctx context.Context, request cluster.Request) (*cluster.Plan, error) {
-	request, err := c.checkRequest(request)
-	if err != nil {
-		return nil, err
-	}
-	if request.RebuildOnly {
-		return nil, errors.New("rebalance: a request with RebuildOnly can't be planned")
-	}
-	if request.Plan != nil {
-		return request.Plan, c.Planner.Check(ctx, request.Plan)
-	}
-	if err := c.checkIdle(ctx); err != nil {
-		return nil, err
-	}
-	return c.Planner.Make(ctx, request)
-}
-
 // PendingRetry implements Cluster.PendingRetry.
 func (c *Control) PendingRetry(ctx context.Context) (*cluster.PendingRetry, error) {
 	return actors.Call[*cluster.PendingRetry](ctx, c.orchestrator(), pendingRetryCall{})
@@ -307,8 +221,8 @@ func (c *Control) PendingRetry(ctx context.Context) (*cluster.PendingRetry, erro
 // CancelRetry implements Cluster.CancelRetry.
 func (c *Control) CancelRetry(ctx context.Context) error { return c.call(ctx, cancelRetryCall{}) }
 
-// checkIdle returns an error while a rebalance, a failover or a change of members is running.
-func (c *Control) checkIdle(ctx context.Context) error { return c.call(ctx, idleCall{}) }
+// CheckIdle returns an error while a rebalance, a failover or a change of members is running.
+func (c *Control) CheckIdle(ctx context.Context) error { return c.call(ctx, idleCall{}) }
 
 // KeepThrottle implements Cluster.KeepThrottle.
 func (c *Control) KeepThrottle(ctx context.Context, throttle cluster.Throttle) error {
@@ -338,6 +252,17 @@ func (c *Control) ResumeThrottle(ctx context.Context) error {
 		c.Throttle.Store(&doc.Throttle.Throttle)
 	}
 	return err
+}
+
+// ForgetUnfinished keeps the next orchestrator from continuing the rebalance that the store shows
+// as unfinished.
+func (c *Control) ForgetUnfinished(ctx context.Context) error {
+	record, isRecorded, err := c.records.running(ctx)
+	if err != nil || !isRecorded || record.Unfinished == nil {
+		return err
+	}
+	c.log.Warn("rebalance_not_resumed", "rebalance_id", record.Report.ID)
+	return c.records.saveRunning(ctx, record.Kind, record.Report, nil)
 }
 
 // CurrentRun implements Cluster.CurrentRun.

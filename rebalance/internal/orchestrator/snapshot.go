@@ -97,9 +97,9 @@ func (s *Snapshot) JanitorEnded(report cluster.JanitorReport) {
 	}
 }
 
-// forgetJanitor drops the janitor's last result for a bucket. That result is obsolete once the
+// ForgetJanitor drops the janitor's last result for a bucket. That result is obsolete once the
 // bucket has been flushed, deleted, or recovered from its nodes.
-func (s *Snapshot) forgetJanitor(bucket string) {
+func (s *Snapshot) ForgetJanitor(bucket string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	delete(s.janitorRuns, bucket)

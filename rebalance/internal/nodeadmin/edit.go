@@ -1,4 +1,4 @@
-package orchestrator
+package nodeadmin
 
 import (
 	"cmp"
@@ -15,6 +15,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
 	"github.com/shearpin/shearpin/rebalance/internal/janitor"
 	"github.com/shearpin/shearpin/rebalance/internal/nodes"
+	"github.com/shearpin/shearpin/rebalance/internal/orchestrator"
 	"github.com/shearpin/shearpin/rebalance/internal/publish"
 	"github.com/shearpin/shearpin/rebalance/internal/remote"
 	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
@@ -24,47 +25,47 @@ import (
 )
 
 // EditNodes implements Cluster.EditNodes.
-func (c *Control) EditNodes(ctx context.Context, edits map[string]cluster.NodeEdit) error {
+func (a *Admin) EditNodes(ctx context.Context, edits map[string]cluster.NodeEdit) error {
 	var changes addressChanges
 	republish := false
 	for _, name := range slices.Sorted(maps.Keys(edits)) {
-		member, ok := c.Members.Member(name)
+		member, ok := a.Members.Member(name)
 		if !ok {
 			return fmt.Errorf("%w %q", cluster.ErrUnknownNode, name)
 		}
 		edited := applyEdit(edits[name], member.Node)
-		if err := c.Members.Check(edited); err != nil {
+		if err := a.Members.Check(edited); err != nil {
 			return err
 		}
 		// Republish even if the edit leaves the values unchanged, because an earlier attempt at the
 		// same edit may have failed halfway.
 		republish = republish || edits[name].External != nil || edits[name].Group != nil
-		if IsReaddressed(member.Node, edited) {
+		if orchestrator.IsReaddressed(member.Node, edited) {
 			changes = append(changes, addressChange{from: member.Node, to: edited})
 		}
 	}
 	var err error
 	if len(changes) == 0 {
-		err = c.saveNodes(ctx, edits, nil)
+		err = a.saveNodes(ctx, edits, nil)
 	} else {
-		err = c.Exclusively(ctx, func(ctx context.Context) error { return c.changeAddresses(ctx, changes, edits) })
+		err = a.Orchestrator.Exclusively(ctx, func(ctx context.Context) error { return a.changeAddresses(ctx, changes, edits) })
 	}
 	if err != nil || !republish {
 		return err
 	}
-	return c.Republish(ctx)
+	return a.Republish(ctx)
 }
 
 // Republish advertises new addresses and server groups to clients.
-func (c *Control) Republish(ctx context.Context) error {
-	if err := c.Members.AnnounceMoves(ctx, c.Buckets.Buckets); err != nil {
+func (a *Admin) Republish(ctx context.Context) error {
+	if err := a.Members.AnnounceMoves(ctx, a.Buckets.Buckets); err != nil {
 		return err
 	}
-	docs, err := c.Buckets.List(ctx)
+	docs, err := a.Buckets.List(ctx)
 	for _, doc := range docs {
-		c.Buckets.Changed(doc.Name)
+		a.Buckets.Changed(doc.Name)
 	}
-	c.Publisher.Changed(publish.NodeList)
+	a.Publisher.Changed(publish.NodeList)
 	return err
 }
 
@@ -75,7 +76,7 @@ type addressChange struct {
 	// despite the change of address. gaveID means that the engine at the new address had no ID yet,
 	// and the manager has assigned one.
 	sameEngine, sameAgent, gaveID bool
-	// These flags are only set by [Control.FollowNodes], which is given the addresses of all nodes
+	// These flags are only set by [Admin.FollowNodes], which is given the addresses of all nodes
 	// at once:
 	//   - isFollowed: the new address is one that this method was given.
 	//   - isVacated: another node gets this node's old address in the same call.
@@ -131,12 +132,12 @@ func applyEdit(e cluster.NodeEdit, n cluster.Node) cluster.Node {
 	return n
 }
 
-func (c *Control) saveNodes(ctx context.Context, edits map[string]cluster.NodeEdit, changes addressChanges) error {
-	buckets, err := c.Buckets.List(ctx)
+func (a *Admin) saveNodes(ctx context.Context, edits map[string]cluster.NodeEdit, changes addressChanges) error {
+	buckets, err := a.Buckets.List(ctx)
 	if err != nil {
 		return err
 	}
-	return c.Members.Change(ctx, func(doc *catalog.ClusterDocument) error {
+	return a.Members.Change(ctx, func(doc *catalog.ClusterDocument) error {
 		for _, ac := range changes {
 			if ac.leavesEngine() {
 				doc.AbandonEngine(ac.from, buckets)
@@ -157,39 +158,39 @@ func (c *Control) saveNodes(ctx context.Context, edits map[string]cluster.NodeEd
 }
 
 // changeAddresses changes the addresses or agents of nodes.
-func (c *Control) changeAddresses(ctx context.Context, changes addressChanges, edits map[string]cluster.NodeEdit) error {
-	if err := c.leadAgents(ctx, changes); err != nil {
+func (a *Admin) changeAddresses(ctx context.Context, changes addressChanges, edits map[string]cluster.NodeEdit) error {
+	if err := a.leadAgents(ctx, changes); err != nil {
 		return err
 	}
-	docs, err := c.Buckets.List(ctx)
+	docs, err := a.Buckets.List(ctx)
 	if err != nil {
 		return err
 	}
-	if err := cmp.Or(c.checkAddressChanges(ctx, changes)...); err != nil {
-		c.withdrawIDs(ctx, changes)
+	if err := cmp.Or(a.checkAddressChanges(ctx, changes)...); err != nil {
+		a.withdrawIDs(ctx, changes)
 		return err
 	}
-	return c.applyAddresses(ctx, docs, changes, edits)
+	return a.applyAddresses(ctx, docs, changes, edits)
 }
 
 // leadAgents acquires a leadership term if the changes involve agents, because agents only answer a
 // manager that has a term.
-func (c *Control) leadAgents(ctx context.Context, changes addressChanges) error {
+func (a *Admin) leadAgents(ctx context.Context, changes addressChanges) error {
 	if slices.ContainsFunc(changes, func(ac addressChange) bool { return ac.to.Agent != "" }) {
-		return c.Leadership.Take(ctx)
+		return a.Leadership.Take(ctx)
 	}
 	return nil
 }
 
 // applyAddresses gives nodes their new addresses. The changes must have passed
-// [Control.checkAddressChanges].
-func (c *Control) applyAddresses(
+// [Admin.checkAddressChanges].
+func (a *Admin) applyAddresses(
 	ctx context.Context, docs []store.BucketDoc, changes addressChanges, edits map[string]cluster.NodeEdit,
 ) (err error) {
 	saved := false
 	defer func() {
 		if !saved {
-			c.withdrawIDs(ctx, changes)
+			a.withdrawIDs(ctx, changes)
 		}
 	}()
 	displaced := slices.DeleteFunc(slices.Clone(changes), func(ac addressChange) bool { return !ac.isDisplaced }).names()
@@ -202,30 +203,30 @@ func (c *Control) applyAddresses(
 				buckets, used[doc.Name] = append(buckets, doc.Name), append(used[doc.Name], ac.from.Name)
 			}
 		}
-		ending.Go(func() error { return c.stopReplications(ctx, ac, buckets) })
+		ending.Go(func() error { return a.stopReplications(ctx, ac, buckets) })
 	}
 	if err = ending.Wait(); err == nil {
-		err = c.Engines.Readdress(ctx, changes.names(), func() error { return c.saveNodes(ctx, edits, changes) })
+		err = a.Engines.Readdress(ctx, changes.names(), func() error { return a.saveNodes(ctx, edits, changes) })
 	}
 	if saved = err == nil; saved {
 		for _, ac := range changes {
-			c.Publisher.Moved(ac.from.Name)
-			c.orchestrator().Send(nodeMoved{ac.to})
-			c.log.Info("node_moved", "node", ac.from.Name, "from", ac.from.Addr, "to", ac.to.Addr, "agent", ac.to.Agent,
+			a.Publisher.Moved(ac.from.Name)
+			a.Orchestrator.NodeMoved(ac.to)
+			a.Log.Info("node_moved", "node", ac.from.Name, "from", ac.from.Addr, "to", ac.to.Addr, "agent", ac.to.Agent,
 				"system_port", ac.to.SystemPort)
 		}
 	}
-	c.Retirer.DismissAgents(ctx)
+	a.Retirer.DismissAgents(ctx)
 	for _, bucket := range slices.Sorted(maps.Keys(used)) {
-		err = errors.Join(err, c.Workers.Start(ctx, bucket, lists.Exclude(used[bucket], displaced...)))
+		err = errors.Join(err, a.Workers.Start(ctx, bucket, lists.Exclude(used[bucket], displaced...)))
 	}
-	if err := errors.Join(err, c.Members.AnnounceMoves(ctx, c.Buckets.Buckets)); err != nil {
+	if err := errors.Join(err, a.Members.AnnounceMoves(ctx, a.Buckets.Buckets)); err != nil {
 		return err
 	}
 	for _, bucket := range slices.Sorted(maps.Keys(used)) {
-		c.Buckets.Changed(bucket)
-		if c.Guard.Problem(nodes.Change, bucket, "") != nil { // the hold may be due to the old addresses
-			_, _ = c.Janitor.Run(ctx, janitor.Request{Reason: janitor.ReasonDemand, Buckets: []string{bucket}})
+		a.Buckets.Changed(bucket)
+		if a.Guard.Problem(nodes.Change, bucket, "") != nil { // the hold may be due to the old addresses
+			_, _ = a.Janitor.Run(ctx, janitor.Request{Reason: janitor.ReasonDemand, Buckets: []string{bucket}})
 		}
 	}
 	return nil
@@ -234,12 +235,12 @@ func (c *Control) applyAddresses(
 // withdrawIDs cleans up after changes of address that were refused or have failed. Checking a new
 // address gives the engine there an identity if it has none. withdrawIDs removes those identities
 // again, so that other clusters can use the engines.
-func (c *Control) withdrawIDs(ctx context.Context, changes addressChanges) {
+func (a *Admin) withdrawIDs(ctx context.Context, changes addressChanges) {
 	for _, ac := range changes {
 		if ac.gaveID {
-			done := c.Members.Try(ac.trial(), ac.from.Name)
-			c.Engines.Release(ctx, ac.trial())
-			c.Engines.Forget(ac.trial().Name)
+			done := a.Members.Try(ac.trial(), ac.from.Name)
+			a.Engines.Release(ctx, ac.trial())
+			a.Engines.Forget(ac.trial().Name)
 			done()
 		}
 	}
@@ -252,16 +253,16 @@ func (c *Control) withdrawIDs(ctx context.Context, changes addressChanges) {
 // If the old agent doesn't answer, stopReplications fails, unless the node keeps that agent or gets
 // a different engine. In those cases it waits for the agent's session to expire, which discards the
 // agent's queued commands.
-func (c *Control) stopReplications(ctx context.Context, ac addressChange, buckets []string) error {
+func (a *Admin) stopReplications(ctx context.Context, ac addressChange, buckets []string) error {
 	name := ac.from.Name
-	defer c.Janitor.Repairer.StreamsInterrupted(name)
+	defer a.Janitor.Repairer.StreamsInterrupted(name)
 	var err error
 	for _, bucket := range buckets {
 		if ac.from.Agent == "" {
-			err = cmp.Or(err, c.Workers.Stop(ctx, bucket, name))
+			err = cmp.Or(err, a.Workers.Stop(ctx, bucket, name))
 			continue
 		}
-		peer, _ := c.Router.Remote.Peer(name)
+		peer, _ := a.Router.Remote.Peer(name)
 		// If the old agent is disconnected, skip the request where that is safe: the node keeps
 		// this agent, or gets a different engine. The code after the loop waits for the agent's
 		// session to expire instead.
@@ -270,7 +271,7 @@ func (c *Control) stopReplications(ctx context.Context, ac addressChange, bucket
 			break
 		}
 		_, failed := workercmd.WithTimeout(ctx, nodes.DismissTimeout, func(ctx context.Context) (struct{}, error) {
-			return struct{}{}, c.Workers.Stop(ctx, bucket, name)
+			return struct{}{}, a.Workers.Stop(ctx, bucket, name)
 		})
 		if !errors.Is(failed, syscall.ECONNREFUSED) { // otherwise the agent has exited, which has stopped its replications
 			err = cmp.Or(err, failed)
@@ -282,8 +283,8 @@ func (c *Control) stopReplications(ctx context.Context, ac addressChange, bucket
 	case !ac.leavesEngine() && !ac.sameAgent:
 		return fmt.Errorf("%w; the old agent may still be replicating to the node: stop that agent first", err)
 	}
-	c.Retirer.MarkTried(catalog.FormerAgent{Node: name, Agent: ac.from.Agent})
-	if !timing.Sleep(ctx, time.Until(c.Router.Remote.Release(name))) {
+	a.Retirer.MarkTried(catalog.FormerAgent{Node: name, Agent: ac.from.Agent})
+	if !timing.Sleep(ctx, time.Until(a.Router.Remote.Release(name))) {
 		return context.Cause(ctx)
 	}
 	return nil

@@ -1,4 +1,4 @@
-package orchestrator
+package nodeadmin
 
 import (
 	"context"
@@ -32,7 +32,7 @@ var errNoLogin = errors.New("without an agent, the manager has to log in to the 
 
 // checkAddressChanges checks all changes in parallel, because each may have to wait for a timeout
 // at its old address. It returns a result for each change.
-func (c *Control) checkAddressChanges(ctx context.Context, changes addressChanges) []error {
+func (a *Admin) checkAddressChanges(ctx context.Context, changes addressChanges) []error {
 	var checks task.Group
 	errs, planned := make([]error, len(changes)), slices.Clone(changes)
 	for i := range changes {
@@ -41,8 +41,8 @@ func (c *Control) checkAddressChanges(ctx context.Context, changes addressChange
 		}
 		checks.Go(func() {
 			ac := &changes[i]
-			errs[i] = c.checkAddressChange(ctx, ac, planned)
-			if ac.to.Agent == "" && errors.Is(errs[i], mcbp.StatusNoAccess) && c.Members.EndpointOf(ac.to).Credentials.User == "" {
+			errs[i] = a.checkAddressChange(ctx, ac, planned)
+			if ac.to.Agent == "" && errors.Is(errs[i], mcbp.StatusNoAccess) && a.Members.EndpointOf(ac.to).Credentials.User == "" {
 				errs[i] = &cluster.NodeError{Node: ac.from.Name, Err: errNoLogin}
 			}
 		})
@@ -53,60 +53,60 @@ func (c *Control) checkAddressChanges(ctx context.Context, changes addressChange
 
 // checkAddressChange returns an error if another node's engine is at the new address. It records
 // its findings in change.
-func (c *Control) checkAddressChange(ctx context.Context, change *addressChange, changes addressChanges) error {
+func (a *Admin) checkAddressChange(ctx context.Context, change *addressChange, changes addressChanges) error {
 	from := change.from
 	to := change.to
 	trial := change.trial()
-	for _, other := range c.Members.All() {
+	for _, other := range a.Members.All() {
 		for _, ac := range changes { // compare with the addresses after the edit
 			if ac.from.Name == other.Name {
 				other = ac.to
 			}
 		}
 		if other.Name != from.Name && other.Addr == to.Addr {
-			return c.Engines.SameEngineError(to, other.Name)
+			return a.Engines.SameEngineError(to, other.Name)
 		}
 	}
 	givesAddr := change.isVacated ||
 		slices.ContainsFunc(changes, func(ac addressChange) bool { return ac.from.Name != from.Name && ac.to.Addr == from.Addr })
 	takesAddr := slices.ContainsFunc(changes, func(ac addressChange) bool { return ac.from.Name != from.Name && ac.from.Addr == to.Addr })
-	before, _ := c.Engines.LastSeen(from)
+	before, _ := a.Engines.LastSeen(from)
 	facts := addressFacts{from: from, to: to, oldID: before.Engine, exchanged: givesAddr || takesAddr}
 	if !givesAddr {
-		_, err := c.Engines.Identify(ctx, from)
-		now, _ := c.Engines.LastSeen(from)
+		_, err := a.Engines.Identify(ctx, from)
+		now, _ := a.Engines.LastSeen(from)
 		if err == nil && (now.Taken == nil || from.Addr == to.Addr) && (before.Engine == "" || before.Engine == now.Engine) {
 			facts.oldAnswers, facts.oldID = true, now.Engine
 		}
 	}
-	defer c.Members.Try(trial, from.Name)()
-	defer c.Engines.Forget(trial.Name)
+	defer a.Members.Try(trial, from.Name)()
+	defer a.Engines.Forget(trial.Name)
 	var err error
-	if change.gaveID, err = c.Engines.Identify(ctx, trial); err != nil {
+	if change.gaveID, err = a.Engines.Identify(ctx, trial); err != nil {
 		return unreachableError(from.Name, err)
 	}
-	found, _ := c.Engines.LastSeen(trial)
+	found, _ := a.Engines.LastSeen(trial)
 	facts.newID = found.Engine
 	facts.taken = found.Taken
 	facts.usedAsMember = found.Listed && !change.gaveID
 	// An engine that the manager has used before is normally rejected at a node's new address, as
-	// it probably belongs to another node. Skip that check for [Control.FollowNodes]: this node's
+	// it probably belongs to another node. Skip that check for [Admin.FollowNodes]: this node's
 	// engine may have restarted at another member's former address, and been used there under that
 	// member's name.
 	if change.isFollowed {
 		facts.usedAsMember = false
 	}
-	oldAgent, _ := c.Router.Remote.Peer(from.Name)
-	newAgent, _ := c.Router.Remote.Peer(trial.Name)
+	oldAgent, _ := a.Router.Remote.Peer(from.Name)
+	newAgent, _ := a.Router.Remote.Peer(trial.Name)
 	change.sameAgent = newAgent.Instance != "" && newAgent.Instance == oldAgent.Instance
-	if others := lists.Exclude(c.Engines.NamesOf(found.Engine), changes.names()...); len(others) > 0 {
-		facts.sameAsMember = c.Engines.SameEngineError(to, others[0])
+	if others := lists.Exclude(a.Engines.NamesOf(found.Engine), changes.names()...); len(others) > 0 {
+		facts.sameAsMember = a.Engines.SameEngineError(to, others[0])
 	}
-	facts.mismatch, facts.unreachable = c.checkPorts(ctx, trial)
+	facts.mismatch, facts.unreachable = a.checkPorts(ctx, trial)
 
 	verdict, err := facts.decide()
 	if verdict == probeOldAddress {
-		present, _ := c.engineAt(ctx, probeTimeout, trial, from.Addr)
+		present, _ := a.engineAt(ctx, probeTimeout, trial, from.Addr)
 		facts.probed, facts.oldRuns = true, present.Engine == facts.oldID
 		verdict, err = facts.decide()
 	}
@@ -114,7 +114,7 @@ func (c *Control) checkAddressChange(ctx context.Context, change *addressChange,
 	if verdict != compareCopies {
 		return err
 	}
-	switch why, err := c.lacksCopies(ctx, from.Name, trial.Name, lists.Exclude(changes.names(), from.Name)); {
+	switch why, err := a.lacksCopies(ctx, from.Name, trial.Name, lists.Exclude(changes.names(), from.Name)); {
 	case err != nil:
 		return &cluster.NodeError{Node: from.Name, Err: err}
 	case why != "":
@@ -131,7 +131,7 @@ const probeTimeout = time.Second
 //
 // The first result describes a mismatch, or is "" if there is none. The second has the error for
 // each address that doesn't respond.
-func (c *Control) checkPorts(ctx context.Context, node cluster.Node) (why string, silent map[string]error) {
+func (a *Admin) checkPorts(ctx context.Context, node cluster.Node) (why string, silent map[string]error) {
 	var addrs []string
 	if node.Agent != "" || node.SystemAddr() != node.Addr {
 		addrs = append(addrs, node.Addr)
@@ -139,10 +139,10 @@ func (c *Control) checkPorts(ctx context.Context, node cluster.Node) (why string
 	if node.Agent != "" && node.SystemAddr() != node.Addr {
 		addrs = append(addrs, node.SystemAddr())
 	}
-	seen, _ := c.Engines.LastSeen(node)
+	seen, _ := a.Engines.LastSeen(node)
 	silent = map[string]error{}
 	for _, addr := range addrs {
-		present, err := c.engineAt(ctx, nodes.IdentifyTimeout, node, addr)
+		present, err := a.engineAt(ctx, nodes.IdentifyTimeout, node, addr)
 		switch {
 		case err != nil:
 			silent[addr] = err
@@ -159,12 +159,12 @@ func (c *Control) checkPorts(ctx context.Context, node cluster.Node) (why string
 // RefuseLiveEngine checks whether a member may move to the new address addr. It returns an error if
 // one of this cluster's engines still answers at the member's old address, unless the new address
 // leads to that same engine. It changes no node.
-func (c *Control) RefuseLiveEngine(ctx context.Context, member cluster.Node, addr string) error {
-	old, _ := c.engineAt(ctx, nodes.IdentifyTimeout/2, member, member.SystemAddr()) // the caller vouches for a silent address
-	if old.ClusterUUID != c.Engines.Identity.Load().UUID {
+func (a *Admin) RefuseLiveEngine(ctx context.Context, member cluster.Node, addr string) error {
+	old, _ := a.engineAt(ctx, nodes.IdentifyTimeout/2, member, member.SystemAddr()) // the caller vouches for a silent address
+	if old.ClusterUUID != a.Engines.Identity.Load().UUID {
 		return ctx.Err()
 	}
-	present, err := c.engineAt(ctx, nodes.IdentifyTimeout/2, member, addr)
+	present, err := a.engineAt(ctx, nodes.IdentifyTimeout/2, member, addr)
 	if present.Engine == old.Engine {
 		return nil
 	}
@@ -173,12 +173,12 @@ func (c *Control) RefuseLiveEngine(ctx context.Context, member cluster.Node, add
 
 // engineAt returns the identity of the engine at an address, if it has one. It asks through the
 // node's agent if there is one.
-func (c *Control) engineAt(ctx context.Context, timeout time.Duration, node cluster.Node, addr string) (publish.Identity, error) {
+func (a *Admin) engineAt(ctx context.Context, timeout time.Duration, node cluster.Node, addr string) (publish.Identity, error) {
 	text, err := workercmd.WithTimeout(ctx, timeout, func(ctx context.Context) ([]byte, error) {
 		if node.Agent != "" {
-			return engine.ListAt(ctx, c.Router.Remote.Call, node.Name, addr)
+			return engine.ListAt(ctx, a.Router.Remote.Call, node.Name, addr)
 		}
-		endpoint := c.Members.EndpointOf(node)
+		endpoint := a.Members.EndpointOf(node)
 		endpoint.Addr = addr
 		return engine.List(ctx, endpoint)
 	})
@@ -191,11 +191,11 @@ func (c *Control) engineAt(ctx context.Context, timeout time.Duration, node clus
 // address, since the node may be started later. But it refuses a node that answers at its address
 // while its system port is unresponsive: such a node would count as up, although no other node
 // could replicate from it.
-func (c *Control) checkAdded(ctx context.Context, node cluster.Node) error {
-	if err := c.Janitor.Standalone.Check(ctx, node); err != nil {
+func (a *Admin) checkAdded(ctx context.Context, node cluster.Node) error {
+	if err := a.Janitor.Standalone.Check(ctx, node); err != nil {
 		return err
 	}
-	why, silent := c.checkPorts(ctx, node)
+	why, silent := a.checkPorts(ctx, node)
 	if why != "" {
 		return &cluster.AnotherEngineError{Node: node.Name, Addr: node.Addr, Why: why}
 	}
@@ -211,8 +211,8 @@ func (c *Control) checkAdded(ctx context.Context, node cluster.Node) error {
 //
 // The last parameter lists other members to which the engine might belong. If the engine's copies
 // fit the stored map better for one of those members than for the named one, the check fails too.
-func (c *Control) lacksCopies(ctx context.Context, name, at string, others []string) (why string, err error) {
-	docs, err := c.Buckets.List(ctx)
+func (a *Admin) lacksCopies(ctx context.Context, name, at string, others []string) (why string, err error) {
+	docs, err := a.Buckets.List(ctx)
 	if err != nil {
 		return "", err
 	}
@@ -222,8 +222,8 @@ func (c *Control) lacksCopies(ctx context.Context, name, at string, others []str
 			continue
 		}
 		var copies map[uint16]kv.VBucketInfo
-		err := c.Warmups.Await(ctx, at, []string{doc.Name}, func(ctx context.Context) (err error) {
-			copies, err = c.copiesAt(ctx, doc, at)
+		err := a.Warmups.Await(ctx, at, []string{doc.Name}, func(ctx context.Context) (err error) {
+			copies, err = a.copiesAt(ctx, doc, at)
 			return err
 		})
 		if err != nil {
@@ -241,7 +241,7 @@ func (c *Control) lacksCopies(ctx context.Context, name, at string, others []str
 				}
 			}
 		}
-		config, err := c.Creator.Config(ctx, doc.Name)
+		config, err := a.Creator.Config(ctx, doc.Name)
 		if err != nil {
 			return "", err
 		}
@@ -260,13 +260,13 @@ func (c *Control) lacksCopies(ctx context.Context, name, at string, others []str
 // copiesAt returns a bucket's copies on the engine that is reached under the given node name. An
 // engine only reports the copies of a bucket that it has loaded. So if the engine doesn't have the
 // bucket, copiesAt creates it there, and deletes it again if it turns out to have no copies.
-func (c *Control) copiesAt(ctx context.Context, doc store.BucketDoc, at string) (copies map[uint16]kv.VBucketInfo, err error) {
-	config, err := c.Creator.Config(ctx, doc.Name)
+func (a *Admin) copiesAt(ctx context.Context, doc store.BucketDoc, at string) (copies map[uint16]kv.VBucketInfo, err error) {
+	config, err := a.Creator.Config(ctx, doc.Name)
 	if err != nil {
 		return nil, err
 	}
-	send := c.Guard.SendFor(nodes.Look)
-	created, err := c.Creator.Open(ctx, send, at, config)
+	send := a.Guard.SendFor(nodes.Look)
+	created, err := a.Creator.Open(ctx, send, at, config)
 	if err != nil {
 		return nil, err
 	}

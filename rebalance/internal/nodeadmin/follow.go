@@ -1,4 +1,4 @@
-package orchestrator
+package nodeadmin
 
 import (
 	"context"
@@ -7,11 +7,11 @@ import (
 	"slices"
 	"time"
 
-	"github.com/shearpin/shearpin/actors"
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 	"github.com/shearpin/shearpin/rebalance/internal/nodes"
+	"github.com/shearpin/shearpin/rebalance/internal/orchestrator"
 	"github.com/shearpin/shearpin/rebalance/internal/util/resolve"
 )
 
@@ -22,14 +22,14 @@ import (
 
 // SilentNodes returns an error for each wanted node that is new or has a new address, and whose
 // engine doesn't answer there. It changes no engine, so other operations may run meanwhile.
-func (c *Control) SilentNodes(ctx context.Context, wanted []cluster.Node) (map[string]error, error) {
+func (a *Admin) SilentNodes(ctx context.Context, wanted []cluster.Node) (map[string]error, error) {
 	var changes addressChanges
 	for _, to := range wanted {
-		if from, _ := c.Members.Get(to.Name); IsReaddressed(from, to) {
+		if from, _ := a.Members.Get(to.Name); orchestrator.IsReaddressed(from, to) {
 			changes = append(changes, addressChange{from: cluster.Node{Name: to.Name}, to: to})
 		}
 	}
-	if err := c.leadAgents(ctx, changes); err != nil {
+	if err := a.leadAgents(ctx, changes); err != nil {
 		return nil, err
 	}
 	limited, cancel := trialContext(ctx)
@@ -40,8 +40,8 @@ func (c *Control) SilentNodes(ctx context.Context, wanted []cluster.Node) (map[s
 		// The new address is tried under a temporary node name. Add a suffix, because a concurrent
 		// edit that tries the same address would use the same name.
 		trial.Name += "?"
-		defer c.Members.Try(trial, name)()
-		if err := c.Engines.Ping(limited, trial.Name); err != nil {
+		defer a.Members.Try(trial, name)()
+		if err := a.Engines.Ping(limited, trial.Name); err != nil {
 			return struct{}{}, unreachableError(name, err)
 		}
 		return struct{}{}, nil
@@ -63,28 +63,27 @@ func trialContext(ctx context.Context) (context.Context, context.CancelFunc) {
 // FollowNodes gives as many members as possible the addresses that they have in the list wanted.
 // For each member whose change of address was refused, it returns the reason. A running rebuild or
 // failback is stopped to make way for the changes.
-func (c *Control) FollowNodes(ctx context.Context, wanted []cluster.Node) (map[string]error, error) {
-	follow := func(ctx context.Context) (any, error) { return c.followNodes(ctx, wanted) }
-	return actors.Call[map[string]error](ctx, c.orchestrator(), urgentCall{operationCall{work: follow}})
+func (a *Admin) FollowNodes(ctx context.Context, wanted []cluster.Node) (map[string]error, error) {
+	return inTurn(ctx, a.Orchestrator.Urgently, func(ctx context.Context) (map[string]error, error) { return a.followNodes(ctx, wanted) })
 }
 
-func (c *Control) followNodes(ctx context.Context, wanted []cluster.Node) (map[string]error, error) {
-	changes := changesTowards(wanted, c.Members.All())
-	if err := c.leadAgents(ctx, changes); err != nil {
+func (a *Admin) followNodes(ctx context.Context, wanted []cluster.Node) (map[string]error, error) {
+	changes := changesTowards(wanted, a.Members.All())
+	if err := a.leadAgents(ctx, changes); err != nil {
 		return nil, err
 	}
-	docs, err := c.Buckets.List(ctx)
+	docs, err := a.Buckets.List(ctx)
 	if err != nil {
 		return nil, err
 	}
 	refused := map[string]error{}
-	for i, err := range c.checkAddressChanges(ctx, changes) {
+	for i, err := range a.checkAddressChanges(ctx, changes) {
 		if err != nil {
 			refused[changes[i].from.Name] = err
 		}
 	}
-	possible := changes.possible(refused, catalog.InMaps(docs, changes.names()), c.Engines.SameEngineError)
-	c.withdrawIDs(ctx, slices.DeleteFunc(changes, func(ac addressChange) bool { return refused[ac.from.Name] == nil }))
+	possible := changes.possible(refused, catalog.InMaps(docs, changes.names()), a.Engines.SameEngineError)
+	a.withdrawIDs(ctx, slices.DeleteFunc(changes, func(ac addressChange) bool { return refused[ac.from.Name] == nil }))
 	if len(possible) == 0 {
 		return refused, nil
 	}
@@ -92,7 +91,7 @@ func (c *Control) followNodes(ctx context.Context, wanted []cluster.Node) (map[s
 	for _, ac := range possible {
 		edits[ac.from.Name] = cluster.NodeEdit{Addr: ac.to.Addr, Agent: &ac.to.Agent, SystemPort: &ac.to.SystemPort}
 	}
-	return refused, c.applyAddresses(ctx, docs, possible, edits)
+	return refused, a.applyAddresses(ctx, docs, possible, edits)
 }
 
 // changesTowards returns the changes that would give all members their wanted addresses.
@@ -102,7 +101,7 @@ func changesTowards(wanted, members []cluster.Node) (changes addressChanges) {
 		switch i := slices.IndexFunc(wanted, func(n cluster.Node) bool { return n.Name == from.Name }); {
 		case i < 0 && isVacated:
 			changes = append(changes, displace(from))
-		case i >= 0 && IsReaddressed(from, wanted[i]):
+		case i >= 0 && orchestrator.IsReaddressed(from, wanted[i]):
 			changes = append(changes, addressChange{from: from, to: wanted[i], isFollowed: true, isVacated: isVacated})
 		}
 	}

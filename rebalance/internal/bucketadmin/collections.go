@@ -1,4 +1,4 @@
-package orchestrator
+package bucketadmin
 
 import (
 	"context"
@@ -17,16 +17,16 @@ import (
 
 // ChangeCollections takes the lock on the bucket's collections, and calls [collections.Change]. It
 // refuses a change that breaks the rules for maximum TTLs.
-func (c *Control) ChangeCollections(ctx context.Context, bucket string, edit collections.Edit) (uid uint64, err error) {
+func (a *Admin) ChangeCollections(ctx context.Context, bucket string, edit collections.Edit) (uid uint64, err error) {
 	ctx, cancel := context.WithTimeout(ctx, collections.ChangeTimeout)
 	defer cancel()
-	lock, err := c.Publisher.LockCollections(ctx, bucket)
+	lock, err := a.Publisher.LockCollections(ctx, bucket)
 	if err != nil {
 		return 0, err
 	}
 	defer lock.Unlock()
 	return lock.Change(ctx, edit, func(next collections.Manifest, commit func() error) error {
-		return c.editTTLsLocked(ctx, lock, bucket, func(e ttlEdit) error { return e.guardManifest(ctx, next, commit) })
+		return a.editTTLsLocked(ctx, lock, bucket, func(e ttlEdit) error { return e.guardManifest(ctx, next, commit) })
 	})
 }
 
@@ -47,7 +47,7 @@ func (e ttlEdit) guardManifest(ctx context.Context, m collections.Manifest, comm
 		if err := e.saveHistory(ctx, e.history.After(e.limits, next, e.branches(ctx))); err != nil {
 			return err
 		}
-		defer e.orchestrator().Send(ttlsModified{})
+		defer e.Orchestrator.TTLsModified()
 	} else if e.history == nil { // this is the first manifest, so no modification is unknown
 		if err := e.saveHistory(ctx, maxttl.History{}); err != nil {
 			return err

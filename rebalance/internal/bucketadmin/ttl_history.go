@@ -1,4 +1,4 @@
-package orchestrator
+package bucketadmin
 
 import (
 	"bytes"
@@ -9,7 +9,6 @@ import (
 	"slices"
 	"time"
 
-	"github.com/shearpin/shearpin/actors"
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/maxttl"
 	"github.com/shearpin/shearpin/rebalance/internal/nodes"
@@ -23,41 +22,27 @@ import (
 // collection's maximum TTL as "pending" at first, and as "confirmed" once every vbucket copy has it
 // on disk. Some edits are only safe after the earlier changes have been confirmed.
 //
-// The orchestrator confirms changes in the background. If it left that to the next edit, a node
-// might be down by then, and nobody could tell what its copies have on disk.
-
-type (
-	// ttlsModified is the message that a collection's maximum TTL has changed. The orchestrator
-	// then checks in the background whether all copies have persisted the change, and gets
-	// ttlsChecked when that check has ended.
-	ttlsModified struct{}
-	ttlsChecked  struct{ again bool }
-)
+// The orchestrator has changes confirmed in the background. If that were left to the next edit, a
+// node might be down by then, and nobody could tell what its copies have on disk.
 
 // branchesTimeout is how long [ttlEdit.branches] waits for the servers to report their failover log
 // UUIDs. It is short, because an edit of a maximum TTL can proceed without them.
 const branchesTimeout = 500 * time.Millisecond
 
-// confirmTTLs marks a change to a maximum TTL as confirmed if every vbucket copy has persisted it.
-// It works in the background, and calls [Control.confirmTTLsOf] for each bucket that has
-// collections. Failures are retried at the janitor's next tick.
-func (o *orchestrator) confirmTTLs(c *actors.Context) {
-	if o.confirmingTTLs {
-		return
+// ConfirmTTLs marks a change to a maximum TTL as confirmed if every vbucket copy has persisted it.
+// It reports whether it should be called again soon. Other failures can wait for the janitor's next
+// tick.
+func (a *Admin) ConfirmTTLs(ctx context.Context) (again bool) {
+	docs, err := a.Buckets.List(ctx)
+	for _, doc := range docs {
+		if len(doc.Collections) > 0 {
+			err = errors.Join(err, a.confirmTTLsOf(ctx, doc.Name))
+		}
 	}
-	o.confirmingTTLs = true
-	c.Go(func(ctx context.Context) any {
-		docs, err := o.Buckets.List(ctx)
-		for _, doc := range docs {
-			if len(doc.Collections) > 0 {
-				err = errors.Join(err, o.confirmTTLsOf(ctx, doc.Name))
-			}
-		}
-		if err != nil {
-			o.log.Debug("limits_not_confirmed", "err", err)
-		}
-		return ttlsChecked{again: errors.Is(err, errEditedMeanwhile)}
-	})
+	if err != nil {
+		a.Log.Debug("limits_not_confirmed", "err", err)
+	}
+	return errors.Is(err, errEditedMeanwhile)
 }
 
 var errEditedMeanwhile = errors.New("the collections were edited meanwhile")
@@ -68,14 +53,14 @@ var errEditedMeanwhile = errors.New("the collections were edited meanwhile")
 //
 // It doesn't hold the lock on the bucket's collections while it waits, so that edits can go on. If
 // there was an edit meanwhile, it fails with [errEditedMeanwhile].
-func (c *Control) confirmTTLsOf(ctx context.Context, bucket string) error {
-	if stored, err := c.Creator.Stored(ctx, bucket); err != nil || (stored.TTLHistory != nil && !stored.TTLHistory.IsPending()) {
+func (a *Admin) confirmTTLsOf(ctx context.Context, bucket string) error {
+	if stored, err := a.Creator.Stored(ctx, bucket); err != nil || (stored.TTLHistory != nil && !stored.TTLHistory.IsPending()) {
 		return err
 	}
 	var before ttlEdit
-	err := c.editTTLs(ctx, bucket, func(e ttlEdit) error {
+	err := a.editTTLs(ctx, bucket, func(e ttlEdit) error {
 		before = e
-		before.share = c.Publisher.ShareManifest
+		before.share = a.Publisher.ShareManifest
 		return nil
 	})
 	if err == nil && before.history.IsPending() {
@@ -84,7 +69,7 @@ func (c *Control) confirmTTLsOf(ctx context.Context, bucket string) error {
 	if err != nil {
 		return err
 	}
-	return c.editTTLs(ctx, bucket, func(e ttlEdit) error {
+	return a.editTTLs(ctx, bucket, func(e ttlEdit) error {
 		if e.doc.UUID != before.doc.UUID || !bytes.Equal(e.doc.Collections, before.doc.Collections) {
 			return errEditedMeanwhile
 		}
@@ -121,7 +106,7 @@ func (e ttlEdit) awaitCopies(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, ttlCheckTimeout)
 	defer cancel()
 	doc := e.doc
-	if e.CurrentRun() == nil {
+	if e.Orchestrator.CurrentRun() == nil {
 		doc.Target = nil
 	}
 	if doc.Target != nil && e.stored.Copy == cluster.CopyFiles { // a file that is on its way is not a copy yet

@@ -1,4 +1,4 @@
-package orchestrator
+package bucketadmin
 
 import (
 	"cmp"
@@ -14,20 +14,21 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/findings"
 	"github.com/shearpin/shearpin/rebalance/internal/insync"
 	"github.com/shearpin/shearpin/rebalance/internal/maxttl"
+	"github.com/shearpin/shearpin/rebalance/internal/orchestrator"
 	"github.com/shearpin/shearpin/rebalance/internal/rebalancer"
 	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
 // KeepCopy implements Cluster.KeepCopy. verify is Cluster.VerifyReplicas.
-func (c *Control) KeepCopy(
+func (a *Admin) KeepCopy(
 	ctx context.Context, bucket string, choice cluster.CopyChoice,
 	verify func(context.Context, string, cluster.VerifyRequest) (*cluster.VerifyReport, error),
-) (*Run, error) {
-	if err := c.call(ctx, idleCall{}); err != nil {
+) (*orchestrator.Run, error) {
+	if err := a.Orchestrator.CheckIdle(ctx); err != nil {
 		return nil, err
 	}
-	doc, err := c.Buckets.Get(ctx, bucket)
+	doc, err := a.Buckets.Get(ctx, bucket)
 	if err != nil {
 		return nil, err
 	}
@@ -36,21 +37,21 @@ func (c *Control) KeepCopy(
 	if err != nil {
 		return nil, err
 	}
-	found, err := c.Buckets.Findings.Of(ctx, doc)
+	found, err := a.Buckets.Findings.Of(ctx, doc)
 	if err != nil {
 		return nil, err
 	}
 	if err := chains.CheckConsent(doc, found, choice.AllowLoss); err != nil {
 		return nil, err
 	}
-	if err := c.Rebalances.CheckRebuild(bucket, chains); err != nil {
+	if err := a.Rebalances.CheckRebuild(bucket, chains); err != nil {
 		return nil, err
 	}
 	order := rebalancer.Order{
 		Kind: rebalancer.KeepCopy, Chosen: chains,
 		Request: cluster.Request{Buckets: []string{bucket}, AllowLoss: choice.AllowLoss},
 	}
-	if err := c.refuseWaiting(ctx, order.Request); err != nil {
+	if err := a.Orchestrator.RefuseWaiting(ctx, order.Request); err != nil {
 		return nil, err
 	}
 	report, err := verify(ctx, bucket, cluster.VerifyRequest{VBuckets: vbs})
@@ -72,7 +73,7 @@ func (c *Control) KeepCopy(
 		if _, err := verify(ctx, bucket, cluster.VerifyRequest{VBuckets: refused, Documents: true}); err != nil {
 			return nil, errors.Join(refusal, err)
 		}
-		if found, err = c.Buckets.Findings.Of(ctx, doc); err != nil {
+		if found, err = a.Buckets.Findings.Of(ctx, doc); err != nil {
 			return nil, err
 		}
 		if _, err := found.Avoidable(doc.Map, choice.Node, refused, report); err != nil {
@@ -84,15 +85,15 @@ func (c *Control) KeepCopy(
 		others = lists.Union(others, chains[vb].Replicas())
 	}
 	for _, node := range others {
-		if err := c.Janitor.SaveCopies(ctx, doc, node, nil); err != nil {
+		if err := a.Janitor.SaveCopies(ctx, doc, node, nil); err != nil {
 			return nil, err
 		}
 	}
-	warnings, err := c.keepCopyWarnings(ctx, doc, chains)
+	warnings, err := a.keepCopyWarnings(ctx, doc, chains)
 	if err != nil {
 		return nil, err
 	}
-	warnings = append(warnings, c.lossWarnings(doc, found, choice.Node, vbs)...)
+	warnings = append(warnings, a.lossWarnings(doc, found, choice.Node, vbs)...)
 	if !choice.Confirm {
 		copies := fmt.Sprintf("the copies of vb %s of %q", strings.Join(lists.Ranges(vbs), ", "), bucket)
 		effect := fmt.Sprintf("%s on %s will be kept, without any unreadable documents", copies, choice.Node)
@@ -102,11 +103,11 @@ func (c *Control) KeepCopy(
 		return nil, fmt.Errorf("%s; %w", strings.Join(slices.Insert(warnings, 0, effect), "; "), cluster.ErrChoiceNotConfirmed)
 	}
 	order.Warning = strings.Join(warnings, "; ")
-	return c.run(ctx, order)
+	return a.Orchestrator.Begin(ctx, order)
 }
 
-func (c *Control) keepCopyWarnings(ctx context.Context, doc store.BucketDoc, chains rebalancer.Chosen) (warnings []string, err error) {
-	config, err := c.Creator.Config(ctx, doc.Name)
+func (a *Admin) keepCopyWarnings(ctx context.Context, doc store.BucketDoc, chains rebalancer.Chosen) (warnings []string, err error) {
+	config, err := a.Creator.Config(ctx, doc.Name)
 	if err != nil {
 		return nil, err
 	}
@@ -116,7 +117,7 @@ func (c *Control) keepCopyWarnings(ctx context.Context, doc store.BucketDoc, cha
 			warnings = []string{"until their replicas are rebuilt, these vbuckets cannot accept " + writes}
 		}
 	}
-	shortens, err := c.Creator.ShortensNewCopies(ctx, doc)
+	shortens, err := a.Creator.ShortensNewCopies(ctx, doc)
 	if shortens {
 		warnings = append(warnings, maxttl.ShortenedCopiesWarning(doc.Name))
 	}
@@ -126,7 +127,7 @@ func (c *Control) keepCopyWarnings(ctx context.Context, doc store.BucketDoc, cha
 // lossWarnings returns warnings for an operator who wants to keep the given node's copies of the
 // vbuckets in vbs. They say which documents may be lost, and which of the other copies can't be
 // saved before they are deleted.
-func (c *Control) lossWarnings(doc store.BucketDoc, found findings.Bucket, node string, vbs []uint16) (warnings []string) {
+func (a *Admin) lossWarnings(doc store.BucketDoc, found findings.Bucket, node string, vbs []uint16) (warnings []string) {
 	for _, vb := range vbs {
 		if cost := found[vb].Cost(doc.Map[vb], node); cost != "" {
 			warnings = append(warnings, "documents may be lost, because "+cost)
@@ -134,13 +135,13 @@ func (c *Control) lossWarnings(doc store.BucketDoc, found findings.Bucket, node 
 		for _, other := range lists.Keep(lists.Exclude(doc.Map[vb], node), found[vb].IsUnreadable) {
 			warnings = append(warnings, "at most parts of the unreadable copies on "+other+" can be saved")
 		}
-		for _, other := range c.Members.FailedOver() {
+		for _, other := range a.Members.FailedOver() {
 			if found[vb].IsUnreadable(node) && !found[vb].Names(other.Name) {
 				warnings = append(warnings, "if you can, add "+other.Name+" back first, because it may have an intact copy")
 			}
 		}
 		for _, other := range found[vb].Outside(doc.Map[vb]) {
-			if !c.Rebalances.CanSave(other) {
+			if !a.Rebalances.CanSave(other) {
 				warnings = append(warnings, other+" is down, so its copies are given up without being saved")
 			}
 		}

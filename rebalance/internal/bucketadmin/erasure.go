@@ -1,4 +1,4 @@
-package orchestrator
+package bucketadmin
 
 import (
 	"context"
@@ -12,6 +12,7 @@ import (
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/advice"
+	"github.com/shearpin/shearpin/rebalance/internal/catalog"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 	"github.com/shearpin/shearpin/rebalance/internal/nodes"
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
@@ -27,7 +28,7 @@ import (
 
 // erasure is one flush or deletion.
 type erasure struct {
-	*Control
+	*Admin
 	bucket  string
 	deletes bool
 	doc     store.BucketDoc
@@ -35,23 +36,23 @@ type erasure struct {
 
 // Erase deletes the documents of a bucket and, if deletes is set, the bucket itself. Without
 // confirmation, it only returns an error that describes what would be lost.
-func (c *Control) Erase(ctx context.Context, bucket string, deletes, confirmed bool) (change cluster.BucketChange, err error) {
-	e := &erasure{Control: c, bucket: bucket, deletes: deletes}
+func (a *Admin) Erase(ctx context.Context, bucket string, deletes, confirmed bool) (change cluster.BucketChange, err error) {
+	e := &erasure{Admin: a, bucket: bucket, deletes: deletes}
 	if e.doc, err = e.Buckets.Get(ctx, e.bucket); err != nil {
 		return change, err
 	}
-	documents, uncounted := c.countDocuments(ctx, e.doc)
+	documents, uncounted := a.countDocuments(ctx, e.doc)
 	if !confirmed {
 		return change, &cluster.DocumentsLostError{Bucket: e.bucket, Deleted: e.deletes, Documents: documents, Uncounted: uncounted}
 	}
-	if err := e.Exclusively(ctx, e.erase); err != nil {
+	if err := e.Orchestrator.Exclusively(ctx, e.erase); err != nil {
 		return change, err
 	}
 	// After a flush, the replicas are empty and have no streams, so run the janitor to restore the
 	// streams. Any problems that it can't repair don't fail the flush: the cluster's status reports
 	// them.
 	if !e.deletes {
-		_, err = c.RepairBucket(ctx, "bucket flushed", e.bucket)
+		_, err = a.Orchestrator.RepairBucket(ctx, "bucket flushed", e.bucket)
 		if err != nil && !errors.Is(err, cluster.ErrRebalanceRunning) && !errors.Is(err, cluster.ErrMembersChanging) {
 			return change, err
 		}
@@ -128,7 +129,7 @@ func (e *erasure) erase(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	log := e.log.With("bucket", e.bucket)
+	log := e.Log.With("bucket", e.bucket)
 	if err := errors.Join(e.Janitor.Repairer.Forget(ctx, e.bucket), e.Buckets.Findings.Forget(ctx, e.doc, e.deletes)); err != nil {
 		log.Warn("losses_not_forgotten", "err", err)
 	}
@@ -144,7 +145,7 @@ func (e *erasure) erase(ctx context.Context) error {
 			advice.And(missed), cluster.ErrMayBeServing, e.bucket, failed[missed[0]].Error(), advice.SilentServers(missed),
 		), e.Eraser.Protect(ctx, e.bucket, missed))
 	}
-	e.Snapshot.forgetJanitor(e.bucket)
+	e.Snapshot.ForgetJanitor(e.bucket)
 	if e.deletes {
 		e.Creator.Sweep(ctx)
 		e.Buckets.Changed(e.bucket)
@@ -163,11 +164,11 @@ func (e *erasure) erase(ctx context.Context) error {
 // recreates it. That needs no further consent, because its documents are to be deleted anyway.
 func (e *erasure) placeLost(ctx context.Context) error {
 	servers := lists.Intersect(e.doc.Servers, settings.NamesOf(e.Members.Active()))
-	if e.deletes || len(servers) == 0 || lostIn(e.doc) == nil {
+	if e.deletes || len(servers) == 0 || catalog.Lost(e.doc) == nil {
 		return nil
 	}
 	_, err := e.Buckets.Update(ctx, e.bucket, func(doc *store.BucketDoc) error {
-		for i, vb := range lostIn(*doc) {
+		for i, vb := range catalog.Lost(*doc) {
 			doc.Map[vb] = vbmap.Chain{servers[i%len(servers)]}.Aligned(len(doc.Map[vb]))
 		}
 		return nil
@@ -183,7 +184,7 @@ func (e *erasure) eraseOn(ctx context.Context, names []string) engineconn.Failed
 		return struct{}{}, e.Eraser.On(ctx, e.bucket, node)
 	})
 	if failed != nil {
-		e.log.With("bucket", e.bucket).Warn("nodes_keep_documents", "err", engineconn.NodesError("deleting documents", failed))
+		e.Log.With("bucket", e.bucket).Warn("nodes_keep_documents", "err", engineconn.NodesError("deleting documents", failed))
 	}
 	return failed
 }
@@ -191,4 +192,24 @@ func (e *erasure) eraseOn(ctx context.Context, names []string) engineconn.Failed
 // stillServing returns those of the serving nodes that have failed, and whose engines may run.
 func (e *erasure) stillServing(serving []string, failed engineconn.Failed) []string {
 	return lists.Keep(serving, func(node string) bool { return failed[node] != nil && !e.hasExited(node, failed[node]) })
+}
+
+// countDocuments returns the number of documents, and how many vbuckets were not counted because no
+// node answered for them.
+func (a *Admin) countDocuments(ctx context.Context, doc store.BucketDoc) (documents uint64, uncounted int) {
+	answers, _ := a.Workers.QueryWithItems(ctx, doc.Name, doc.Servers)
+	for vb, chain := range doc.Map {
+		counted := false
+		for _, node := range chain.Members() { // the active comes first
+			if vbCopy, ok := answers[node].Copies[uint16(vb)]; ok {
+				documents += vbCopy.Items
+				counted = true
+				break
+			}
+		}
+		if !counted && len(chain.Members()) > 0 {
+			uncounted++
+		}
+	}
+	return documents, uncounted
 }

@@ -1,4 +1,4 @@
-package orchestrator
+package nodeadmin
 
 import (
 	"context"
@@ -18,55 +18,58 @@ import (
 // bring the node's old copies back afterwards. So the changes that only they have are saved first.
 
 // RemoveNode implements Cluster.RemoveNodeWith.
-func (c *Control) RemoveNode(ctx context.Context, name string, removal cluster.Removal) error {
+func (a *Admin) RemoveNode(ctx context.Context, name string, removal cluster.Removal) error {
 	// Let the node load its buckets beforehand, because no failover can run during the removal. The
 	// removal repeats these steps, and reports their errors.
-	if c.checkUnused(ctx, name) == nil && !c.Planner.Health.Node(name).Gone() {
-		docs, _ := c.oldCopiesOn(ctx, name)
-		_ = c.Janitor.Load(ctx, name, docs)
+	if a.checkUnused(ctx, name) == nil && !a.Planner.Health.Node(name).Gone() {
+		docs, _ := a.oldCopiesOn(ctx, name)
+		_ = a.Janitor.Load(ctx, name, docs)
 	}
-	return c.Exclusively(ctx, func(ctx context.Context) error {
-		return c.removeNode(ctx, name, func() error { return c.saveOldCopies(ctx, name, removal) })
-	})
+	return a.Orchestrator.Exclusively(ctx, func(ctx context.Context) error { return a.RemoveInTurn(ctx, name, removal) })
+}
+
+// RemoveInTurn is [Admin.RemoveNode] for a caller that already keeps other operations out.
+func (a *Admin) RemoveInTurn(ctx context.Context, name string, removal cluster.Removal) error {
+	return a.removeNode(ctx, name, func() error { return a.saveOldCopies(ctx, name, removal) })
 }
 
 // RemoveUnwanted removes a node for Cluster.Reconcile, which has already saved what can be saved,
 // and has its own rules for the rest.
-func (c *Control) RemoveUnwanted(ctx context.Context, name string) error {
-	return c.Exclusively(ctx, func(ctx context.Context) error { return c.removeNode(ctx, name, func() error { return nil }) })
+func (a *Admin) RemoveUnwanted(ctx context.Context, name string) error {
+	return a.Orchestrator.Exclusively(ctx, func(ctx context.Context) error { return a.removeNode(ctx, name, func() error { return nil }) })
 }
 
 // checkUnused returns an error if a bucket still depends on a node.
-func (c *Control) checkUnused(ctx context.Context, name string) error {
-	docs, err := c.Buckets.List(ctx)
+func (a *Admin) checkUnused(ctx context.Context, name string) error {
+	docs, err := a.Buckets.List(ctx)
 	if err != nil {
 		return err
 	}
 	if i := slices.IndexFunc(docs, func(doc store.BucketDoc) bool { return catalog.Needs(doc, name) }); i >= 0 {
 		return &cluster.NodeInUseError{Node: name, Bucket: docs[i].Name}
 	}
-	return c.checkFindings(ctx, []string{name})
+	return a.checkFindings(ctx, []string{name})
 }
 
 // oldCopiesOn returns the buckets in which a node may have changes that no other node has, and that
 // are worth keeping.
-func (c *Control) oldCopiesOn(ctx context.Context, name string) (old []store.BucketDoc, err error) {
-	if errors.As(c.Guard.Problem(nodes.Look, "", name), new(*cluster.TwoNamesError)) {
+func (a *Admin) oldCopiesOn(ctx context.Context, name string) (old []store.BucketDoc, err error) {
+	if errors.As(a.Guard.Problem(nodes.Look, "", name), new(*cluster.TwoNamesError)) {
 		return nil, nil // the engine stays in the cluster under its other name
 	}
-	docs, err := c.Buckets.List(ctx)
+	docs, err := a.Buckets.List(ctx)
 	if err != nil {
 		return nil, err
 	}
 	for _, doc := range docs {
-		if !c.Members.MayHaveOldCopies(doc.Name, name) {
+		if !a.Members.MayHaveOldCopies(doc.Name, name) {
 			continue
 		}
-		config, err := c.Creator.Config(ctx, doc.Name)
+		config, err := a.Creator.Config(ctx, doc.Name)
 		if err != nil {
 			return nil, err
 		}
-		if !c.Rebalances.CanSpare(config, name) {
+		if !a.Rebalances.CanSpare(config, name) {
 			old = append(old, doc)
 		}
 	}
@@ -75,19 +78,19 @@ func (c *Control) oldCopiesOn(ctx context.Context, name string) (old []store.Buc
 
 // saveOldCopies saves the changes that only a node has. It fails if data may be lost with the node,
 // unless the removal allows that.
-func (c *Control) saveOldCopies(ctx context.Context, name string, removal cluster.Removal) error {
-	docs, err := c.oldCopiesOn(ctx, name)
+func (a *Admin) saveOldCopies(ctx context.Context, name string, removal cluster.Removal) error {
+	docs, err := a.oldCopiesOn(ctx, name)
 	if err != nil {
 		return err
 	}
 	for _, doc := range docs {
-		if lost := lostIn(doc); lost != nil && !removal.AllowLoss {
+		if lost := catalog.Lost(doc); lost != nil && !removal.AllowLoss {
 			return fmt.Errorf("%d vbuckets of %q are lost, and %s may have their data: add it back and rebalance, or, %w",
 				len(lost), doc.Name, name, cluster.ErrLossNotAllowed)
 		}
 	}
 	for _, doc := range docs {
-		switch err := c.saveBucket(ctx, doc, name); {
+		switch err := a.saveBucket(ctx, doc, name); {
 		case err == nil:
 		case ctx.Err() != nil:
 			return err
@@ -95,55 +98,46 @@ func (c *Control) saveOldCopies(ctx context.Context, name string, removal cluste
 			return fmt.Errorf("%s may have changes to %q that no other node has, and they can't be saved: %w; %w",
 				name, doc.Name, err, cluster.ErrLossNotAllowed)
 		default:
-			c.log.Warn("diverged_changes_not_saved", "node", name, "bucket", doc.Name, "err", err)
+			a.Log.Warn("diverged_changes_not_saved", "node", name, "bucket", doc.Name, "err", err)
 		}
 	}
 	return nil
 }
 
 // saveBucket saves a node's diverged changes to a bucket, and its whole copies of lost vbuckets.
-func (c *Control) saveBucket(ctx context.Context, doc store.BucketDoc, name string) error {
-	if node := c.Planner.Health.Node(name); node.Gone() {
+func (a *Admin) saveBucket(ctx context.Context, doc store.BucketDoc, name string) error {
+	if node := a.Planner.Health.Node(name); node.Gone() {
 		return fmt.Errorf("it is down (%s)", node.Reason)
 	}
-	if err := c.Janitor.Load(ctx, name, []store.BucketDoc{doc}); err != nil {
+	if err := a.Janitor.Load(ctx, name, []store.BucketDoc{doc}); err != nil {
 		return err
 	}
-	err := c.Janitor.SaveDiverged(ctx, doc, name)
-	if lost := lostIn(doc); lost != nil {
-		err = errors.Join(err, c.Janitor.SaveDiverged(ctx, doc, name, lost...))
+	err := a.Janitor.SaveDiverged(ctx, doc, name)
+	if lost := catalog.Lost(doc); lost != nil {
+		err = errors.Join(err, a.Janitor.SaveDiverged(ctx, doc, name, lost...))
 	}
 	return err
 }
 
-func lostIn(doc store.BucketDoc) (lost []uint16) {
-	for vb, chain := range doc.Map {
-		if len(chain.Members()) == 0 {
-			lost = append(lost, uint16(vb))
-		}
-	}
-	return lost
-}
-
 // removeNode removes a node from the cluster. No other operation may be running. It calls save once
 // nothing else stands in the way.
-func (c *Control) removeNode(ctx context.Context, name string, save func() error) error {
-	if err := c.dropDuplicateName(ctx, name); err != nil {
+func (a *Admin) removeNode(ctx context.Context, name string, save func() error) error {
+	if err := a.dropDuplicateName(ctx, name); err != nil {
 		return err
 	}
-	if err := c.checkUnused(ctx, name); err != nil {
+	if err := a.checkUnused(ctx, name); err != nil {
 		return err
 	}
-	if err := c.Unknown.CheckRemoval(ctx, name); err != nil {
+	if err := a.Unknown.CheckRemoval(ctx, name); err != nil {
 		return err
 	}
 	if err := save(); err != nil {
 		return err
 	}
-	if node, ok := c.Members.Get(name); ok && c.Guard.Problem(nodes.Leave, "", name) == nil {
-		c.Engines.Release(ctx, node)
+	if node, ok := a.Members.Get(name); ok && a.Guard.Problem(nodes.Leave, "", name) == nil {
+		a.Engines.Release(ctx, node)
 	}
-	err := c.Members.Change(ctx, func(doc *catalog.ClusterDocument) error {
+	err := a.Members.Change(ctx, func(doc *catalog.ClusterDocument) error {
 		i, err := doc.Known(name)
 		if err != nil {
 			return err
@@ -156,9 +150,9 @@ func (c *Control) removeNode(ctx context.Context, name string, save func() error
 		return nil
 	})
 	if err == nil {
-		c.Retirer.DismissAgents(ctx)
-		c.Engines.Forget(name)
-		c.log.Info("node_removed", "node", name)
+		a.Retirer.DismissAgents(ctx)
+		a.Engines.Forget(name)
+		a.Log.Info("node_removed", "node", name)
 	}
 	return err
 }
@@ -166,22 +160,22 @@ func (c *Control) removeNode(ctx context.Context, name string, save func() error
 // dropDuplicateName prepares the removal of a member whose address leads to the same KV engine as
 // that of another, active member. In all buckets, it replaces the given name with the other
 // member's name. It does nothing if there is no such member.
-func (c *Control) dropDuplicateName(ctx context.Context, name string) error {
+func (a *Admin) dropDuplicateName(ctx context.Context, name string) error {
 	var names *cluster.TwoNamesError
-	if !errors.As(c.Guard.Problem(nodes.Look, "", name), &names) {
+	if !errors.As(a.Guard.Problem(nodes.Look, "", name), &names) {
 		return nil
 	}
 	stays := lists.Exclude(names.Nodes, name)[0]
-	if member, _ := c.Members.Member(stays); member.Membership != cluster.Active {
+	if member, _ := a.Members.Member(stays); member.Membership != cluster.Active {
 		return nil
 	}
-	docs, err := c.Buckets.List(ctx)
+	docs, err := a.Buckets.List(ctx)
 	if err != nil {
 		return err
 	}
 	for _, doc := range docs {
 		if catalog.Needs(doc, name) {
-			if err := c.mergeNames(ctx, doc.Name, name, stays); err != nil {
+			if err := a.mergeNames(ctx, doc.Name, name, stays); err != nil {
 				return err
 			}
 		}
@@ -191,8 +185,8 @@ func (c *Control) dropDuplicateName(ctx context.Context, name string) error {
 
 // mergeNames renames a node in a bucket's list of servers and in its maps, from the name gone to
 // the name stays. It is used when both names turn out to lead to the same KV engine.
-func (c *Control) mergeNames(ctx context.Context, bucket, gone, stays string) error {
-	_, err := c.Buckets.Update(ctx, bucket, func(doc *store.BucketDoc) error {
+func (a *Admin) mergeNames(ctx context.Context, bucket, gone, stays string) error {
+	_, err := a.Buckets.Update(ctx, bucket, func(doc *store.BucketDoc) error {
 		rename := func(node string) string {
 			if node == gone {
 				return stays
@@ -223,5 +217,5 @@ func (c *Control) mergeNames(ctx context.Context, bucket, gone, stays string) er
 	if err != nil {
 		return err
 	}
-	return c.Workers.Stop(ctx, bucket, gone)
+	return a.Workers.Stop(ctx, bucket, gone)
 }

@@ -1,4 +1,4 @@
-package orchestrator
+package nodeadmin
 
 import (
 	"cmp"
@@ -29,7 +29,7 @@ type addressFacts struct {
 	// is set if that engine belongs to another member, and that member is keeping its address.
 	taken        *cluster.NodeTakenError
 	sameAsMember error
-	// mismatch and unreachable come from [Control.checkPorts]. They describe a port of the node
+	// mismatch and unreachable come from [Admin.checkPorts]. They describe a port of the node
 	// that leads to a different engine, and the ports that don't respond.
 	mismatch    string
 	unreachable map[string]error

@@ -1,4 +1,4 @@
-package orchestrator
+package bucketadmin
 
 import (
 	"cmp"
@@ -23,7 +23,7 @@ import (
 
 // adoption rebuilds a bucket's entry in the store from the state of its nodes.
 type adoption struct {
-	*Control
+	*Admin
 	bucket  string
 	without []string
 	// disaster is true if the nodes that are permanently gone may have kept serving clients after
@@ -40,9 +40,9 @@ type adoption struct {
 
 // Adopt implements Cluster.Adopt. The adoption goes ahead without the nodes that are listed in its
 // third parameter, which must be permanently gone.
-func (c *Control) Adopt(ctx context.Context, bucket string, without []string, disaster bool) error {
-	a := &adoption{Control: c, bucket: bucket, without: without, disaster: disaster}
-	return c.Exclusively(ctx, a.run)
+func (a *Admin) Adopt(ctx context.Context, bucket string, without []string, disaster bool) error {
+	adopting := &adoption{Admin: a, bucket: bucket, without: without, disaster: disaster}
+	return a.Orchestrator.Exclusively(ctx, adopting.run)
 }
 
 func (a *adoption) run(ctx context.Context) error {
@@ -93,19 +93,19 @@ func (a *adoption) run(ctx context.Context) error {
 	}
 	a.Mirror.Share(ctx)
 	a.Staleness.Trust(a.bucket, settings.NamesOf(a.Members.All())...)
-	a.Snapshot.forgetJanitor(a.bucket)
+	a.Snapshot.ForgetJanitor(a.bucket)
 	// Send the bucket's collections to its servers. A failure doesn't fail the adoption, because
 	// the manager retries this in the background.
 	if err := a.Publisher.ShareManifest(ctx, a.bucket, lists.Exclude(doc.Servers, a.without...)); err != nil {
-		a.log.Warn("collections_not_shared", "bucket", a.bucket, "err", err)
+		a.Log.Warn("collections_not_shared", "bucket", a.bucket, "err", err)
 	}
-	a.log.Warn("bucket_adopted", "bucket", a.bucket, "node", a.from, "generation", a.newest.Epoch, "revision", a.newest.Revision)
+	a.Log.Warn("bucket_adopted", "bucket", a.bucket, "node", a.from, "generation", a.newest.Epoch, "revision", a.newest.Revision)
 	if err := a.Workers.Start(ctx, a.bucket, doc.Servers); err != nil {
 		return err
 	}
 	// A failover may follow at once, and must find the surviving actives.
 	if err := a.Fences.Lift(ctx, a.bucket); err != nil {
-		a.log.Warn("fence_not_lifted", "bucket", a.bucket, "err", err) // it is tried again every second
+		a.Log.Warn("fence_not_lifted", "bucket", a.bucket, "err", err) // it is tried again every second
 	}
 	return nil
 }
@@ -115,7 +115,7 @@ func (a *adoption) run(ctx context.Context) error {
 func (a *adoption) doubtRecords(ctx context.Context, doc store.BucketDoc) error {
 	// The manager may have resumed a rebalance from the outdated store. That rebalance has failed,
 	// and must not be retried.
-	if err := a.CancelRetry(ctx); err != nil {
+	if err := a.Orchestrator.CancelRetry(ctx); err != nil {
 		return err
 	}
 	if err := a.doubtRecordsOf(ctx, doc); err != nil {

@@ -1,4 +1,4 @@
-package orchestrator
+package bucketadmin
 
 import (
 	"cmp"
@@ -22,7 +22,7 @@ import (
 //
 // The manager learns that its store may be older in two ways. If the store was restored from a
 // backup, or opened with Supersede, its buckets are marked as unconfirmed, and
-// [Control.DoubtRestoredRecords] corrects the records at the start. A plain copy of the store has
+// [Admin.DoubtRestoredRecords] corrects the records at the start. A plain copy of the store has
 // no such mark. It is only noticed when the nodes turn out to have a newer map, and its records are
 // corrected when an operator adopts that map.
 
@@ -32,49 +32,44 @@ import (
 //
 // It must be called before the manager's actors start, because they would resume those operations
 // and confirm the buckets.
-func (c *Control) DoubtRestoredRecords(ctx context.Context) error {
-	restored, err := c.Buckets.Copied(ctx)
+func (a *Admin) DoubtRestoredRecords(ctx context.Context) error {
+	restored, err := a.Buckets.Copied(ctx)
 	if err != nil || len(restored) == 0 {
 		return err
 	}
 	for _, bucket := range slices.Sorted(maps.Keys(restored)) {
-		doc, err := c.Buckets.Get(ctx, bucket)
+		doc, err := a.Buckets.Get(ctx, bucket)
 		if err == nil {
-			err = c.doubtRecordsOf(ctx, doc)
+			err = a.doubtRecordsOf(ctx, doc)
 		}
 		if catalog.IgnoreNotFound(err) != nil {
 			return err
 		}
 	}
-	return c.discardPendingWork(ctx)
+	return a.discardPendingWork(ctx)
 }
 
 // doubtRecordsOf makes the manager stop relying on two of a bucket's records, because the store may
 // be an old copy: the state of the replicas, and the history of the maximum TTLs.
-func (c *Control) doubtRecordsOf(ctx context.Context, doc store.BucketDoc) error {
-	if err := c.Janitor.Repairer.AfterRestore(ctx, doc); err != nil {
+func (a *Admin) doubtRecordsOf(ctx context.Context, doc store.BucketDoc) error {
+	if err := a.Janitor.Repairer.AfterRestore(ctx, doc); err != nil {
 		return err
 	}
-	return c.Creator.DoubtTTLHistory(ctx, doc.Name)
+	return a.Creator.DoubtTTLHistory(ctx, doc.Name)
 }
 
 // discardPendingWork keeps the manager from continuing a rebalance or failover that an outdated
 // store shows as unfinished. The operation may have been completed or stopped after the store was
 // copied, and an operator may even have undone its effects since.
 // [catalog.ClusterDocument.AfterRestore] lists what else is discarded.
-func (c *Control) discardPendingWork(ctx context.Context) error {
-	record, isRecorded, err := c.records.running(ctx)
-	if err == nil && isRecorded && record.Unfinished != nil {
-		c.log.Warn("rebalance_not_resumed", "rebalance_id", record.Report.ID)
-		err = c.records.saveRunning(ctx, record.Kind, record.Report, nil)
-	}
-	if err != nil {
+func (a *Admin) discardPendingWork(ctx context.Context) error {
+	if err := a.Orchestrator.ForgetUnfinished(ctx); err != nil {
 		return err
 	}
-	if failover := c.Members.Latest().Failover; failover != nil {
-		c.log.Warn("failover_not_resumed", "nodes", failover.Nodes)
+	if failover := a.Members.Latest().Failover; failover != nil {
+		a.Log.Warn("failover_not_resumed", "nodes", failover.Nodes)
 	}
-	return c.Members.Change(ctx, func(doc *catalog.ClusterDocument) error {
+	return a.Members.Change(ctx, func(doc *catalog.ClusterDocument) error {
 		doc.AfterRestore()
 		return nil
 	})
@@ -106,7 +101,7 @@ func (a *adoption) correctMemberships(ctx context.Context, adopted store.BucketD
 		}
 	}
 	for name, membership := range corrected {
-		a.log.Warn("membership_adopted", "node", name, "membership", string(membership))
+		a.Log.Warn("membership_adopted", "node", name, "membership", string(membership))
 	}
 	return a.Members.Change(ctx, func(doc *catalog.ClusterDocument) error {
 		for i, member := range doc.Members {
@@ -129,7 +124,7 @@ func (a *adoption) mayHaveStrayActives(ctx context.Context, docs []store.BucketD
 	for _, doc := range docs {
 		copies, err := a.Staleness.CopiesOn(ctx, node, doc.Name)
 		if err != nil && !engineconn.WithoutBucket(err) {
-			a.log.Warn("copies_not_compared", "bucket", doc.Name, "node", node, "err", err)
+			a.Log.Warn("copies_not_compared", "bucket", doc.Name, "node", node, "err", err)
 			return true
 		}
 		for vb, chain := range doc.Map {

@@ -1,4 +1,4 @@
-package orchestrator
+package bucketadmin
 
 import (
 	"context"
@@ -14,7 +14,6 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/maxttl"
 	"github.com/shearpin/shearpin/rebalance/internal/nodes"
 	"github.com/shearpin/shearpin/rebalance/internal/publish"
-	"github.com/shearpin/shearpin/rebalance/internal/rebalancer"
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
 	"github.com/shearpin/shearpin/rebalance/store"
 )
@@ -31,7 +30,7 @@ const (
 
 // ttlEdit is one edit of a maximum TTL. Its fields hold the bucket's state from before the edit.
 type ttlEdit struct {
-	*Control
+	*Admin
 	doc     store.BucketDoc
 	stored  nodes.StoredConfig
 	limits  maxttl.Limits
@@ -45,22 +44,22 @@ type ttlEdit struct {
 // editTTLs takes the lock on a bucket's collections, and calls the given function with the bucket's
 // current maximum TTLs. The lock keeps other edits from changing the maximum TTLs of the bucket or
 // its collections meanwhile.
-func (c *Control) editTTLs(ctx context.Context, bucket string, edit func(ttlEdit) error) error {
-	lock, err := c.Publisher.LockCollections(ctx, bucket)
+func (a *Admin) editTTLs(ctx context.Context, bucket string, edit func(ttlEdit) error) error {
+	lock, err := a.Publisher.LockCollections(ctx, bucket)
 	if err != nil {
 		return err
 	}
 	defer lock.Unlock()
-	return c.editTTLsLocked(ctx, lock, bucket, edit)
+	return a.editTTLsLocked(ctx, lock, bucket, edit)
 }
 
 // editTTLsLocked is editTTLs for a caller that already holds the bucket's lock.
-func (c *Control) editTTLsLocked(ctx context.Context, lock publish.CollectionsLock, bucket string, edit func(ttlEdit) error) (err error) {
-	e := ttlEdit{Control: c, share: lock.ShareManifest}
-	if e.doc, err = c.Buckets.Get(ctx, bucket); err != nil {
+func (a *Admin) editTTLsLocked(ctx context.Context, lock publish.CollectionsLock, bucket string, edit func(ttlEdit) error) (err error) {
+	e := ttlEdit{Admin: a, share: lock.ShareManifest}
+	if e.doc, err = a.Buckets.Get(ctx, bucket); err != nil {
 		return err
 	}
-	if e.stored, err = c.Creator.Stored(ctx, bucket); err != nil {
+	if e.stored, err = a.Creator.Stored(ctx, bucket); err != nil {
 		return err
 	}
 	if e.limits, err = maxttl.Parse(settings.MaxTTL(e.stored.BucketSettings), e.doc.Collections); err != nil {
@@ -179,7 +178,7 @@ func (e *ttlEdit) check(ctx context.Context, next maxttl.Limits) error {
 		return err
 	}
 	raisesCollection := len(e.limits.Modified(next)) > 0 && next.Exceed(e.limits)
-	isMoving := e.doc.Target != nil && e.CurrentRun() != nil
+	isMoving := e.doc.Target != nil && e.Orchestrator.CurrentRun() != nil
 	switch {
 	case e.history.MustWait(e.limits, next), raisesCollection && isMoving:
 		if err := e.awaitCopies(ctx); err != nil {
@@ -189,42 +188,6 @@ func (e *ttlEdit) check(ctx context.Context, next maxttl.Limits) error {
 	case raisesCollection: // an active that is cut off from the manager would go on applying the old limit
 		if _, err := e.askServers(ctx); err != nil {
 			return fmt.Errorf("a raise of the maximum TTL must reach all servers; repair them or fail them over: %w", err)
-		}
-	}
-	return nil
-}
-
-// expiryCheckTimeout is the timeout of [Control.checkExpiry], which reads the store. It is short,
-// so that a store that hangs doesn't delay the start of a rebalance for long.
-const expiryCheckTimeout = time.Second
-
-// checkExpiry refuses a rebalance if the new copies that it builds would expire documents too
-// early. The operator can accept that risk by setting AllowExpiry in the request.
-func (c *Control) checkExpiry(ctx context.Context, request cluster.Request) error {
-	if request.AllowExpiry {
-		return nil
-	}
-	ctx, cancel := context.WithTimeout(ctx, expiryCheckTimeout)
-	defer cancel()
-	chosen := request.Buckets
-	if request.Plan != nil {
-		for _, b := range request.Plan.Buckets {
-			chosen = append(chosen, b.Name)
-		}
-	}
-	docs, err := c.Buckets.List(ctx)
-	if err != nil {
-		return err
-	}
-	for _, doc := range docs {
-		if len(chosen) > 0 && !slices.Contains(chosen, doc.Name) {
-			continue
-		}
-		switch shortens, err := c.Creator.ShortensNewCopies(ctx, doc); {
-		case err != nil:
-			return err
-		case shortens:
-			return fmt.Errorf("rebalance of %q: %w", doc.Name, rebalancer.ExpiryRefusal(doc.Name))
 		}
 	}
 	return nil
