@@ -151,7 +151,8 @@ func TestPageShowsAdviceForDeadNode(t *testing.T) {
 	p.shows("#findings", "are held (waiting)")
 	p.holds(painted(0, "broken") + "&& !" + painted(1, "broken"))
 	p.do(chromedp.Click(chromedp.CSS("#findings a")))
-	p.shows("#explanation", "n1")
+	require.NotZero(t, m.vbucketWith("n1", 0), "the first vbucket must be one that works")
+	p.shows("#explanation", "Clients cannot use", "n1 (active)")
 	p.holds(`/^1 problem · shop/.test(document.title)`)
 	p.readable("dead-node")
 

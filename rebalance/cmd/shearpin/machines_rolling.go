@@ -24,6 +24,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/advice"
 	"github.com/shearpin/shearpin/rebalance/internal/conditions"
 	"github.com/shearpin/shearpin/rebalance/internal/insync"
+	"github.com/shearpin/shearpin/rebalance/internal/util/boundedfile"
 	"github.com/shearpin/shearpin/rebalance/internal/util/printable"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
@@ -80,12 +81,15 @@ func (c *machinesRestartCommand) run(s streams) int {
 	return c.withLock(s, func() int { return c.roll(work, s) })
 }
 
+// maxPackage bounds the package of an upgrade, in bytes.
+const maxPackage = 1 << 30
+
 func (c *machinesUpgradeCommand) run(s streams) int {
-	contents, err := os.ReadFile(c.Package)
-	if err != nil {
+	digest := sha256.New()
+	if err := boundedfile.Copy(digest, c.Package, maxPackage); err != nil {
 		return fail(err, exitUsage, s)
 	}
-	work := deploy.Rolling{Package: c.Package, Digest: fmt.Sprintf("%x", sha256.Sum256(contents)), Force: c.Force}
+	work := deploy.Rolling{Package: c.Package, Digest: fmt.Sprintf("%x", digest.Sum(nil)), Force: c.Force}
 	return c.withLock(s, func() int {
 		if exit := c.roll(work, s); exit != exitComplete {
 			return exit

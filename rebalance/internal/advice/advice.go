@@ -143,7 +143,7 @@ func Incomplete(bucket string, vb uint16, node string) Advice {
 // Diverged advises discarding a node's diverged copies. These copies are no longer needed by any
 // chain, but contain changes that their actives lack.
 func Diverged(node string) Advice {
-	return Advice{"Let the next rebalance delete the diverged copy", command("add-back", node, "--discard-diverged")}
+	return Advice{"Let the next rebalance delete the diverged copy", With(command("add-back", node), "--discard-diverged")}
 }
 
 // Saved advises how to view the changes that were saved to the given folder from diverged vbucket
@@ -167,7 +167,7 @@ func DivergedHasMore(bucket, node string) Advice {
 func DivergedVBucket(bucket string, vb uint16, node string) Advice {
 	return Advice{
 		"Make this copy active; clients lose the changes that only the current active has",
-		command("promote-kept", bucket, node, "--vbuckets", fmt.Sprint(vb)),
+		With(command("promote-kept", bucket, node), Flag("--vbuckets", fmt.Sprint(vb))),
 	}
 }
 
@@ -180,7 +180,7 @@ func Lost(failedOver string) Advice {
 // recreated empty. The alternative is [Lost], which advises getting the data back from a
 // failed-over node.
 func GiveUp() Advice {
-	return Advice{"Or accept the loss, and recreate the lost vbuckets empty", command("rebalance", "--allow-loss")}
+	return Advice{"Or accept the loss, and recreate the lost vbuckets empty", With(command("rebalance"), "--allow-loss")}
 }
 
 // LostReturned advises a rebalance to recover lost vbuckets. It applies once the failed-over nodes
@@ -199,7 +199,7 @@ func ReturnedIsDown(node string) Advice {
 
 // LostForGood is for a vbucket whose data cannot be on any node.
 func LostForGood() Advice {
-	return Advice{"Accept the loss, and recreate the lost vbuckets empty", command("rebalance", "--allow-loss")}
+	return Advice{"Accept the loss, and recreate the lost vbuckets empty", With(command("rebalance"), "--allow-loss")}
 }
 
 // Emptied advises restoring from a backup the vbuckets that were recreated empty after a data loss.
@@ -207,7 +207,7 @@ func LostForGood() Advice {
 func Emptied(bucket string, ranges []string) Advice {
 	return Advice{
 		"Restore their documents from the last backup before the loss; this overwrites and deletes nothing",
-		command("backup restore", "FOLDER", bucket, "--vbuckets", strings.Join(ranges, ","), "--before-loss"),
+		With(command("backup restore", "FOLDER", bucket), Flag("--vbuckets", strings.Join(ranges, ",")), "--before-loss"),
 	}
 }
 
@@ -217,7 +217,7 @@ func Emptied(bucket string, ranges []string) Advice {
 func Restoring(folder, uuid string) Advice {
 	return Advice{
 		"Unless it is still running, repeat it on the machine that has the backups",
-		command("backup restore-cluster", cmp.Or(folder, "FOLDER"), "--cluster", uuid),
+		With(command("backup restore-cluster", cmp.Or(folder, "FOLDER")), Flag("--cluster", uuid)),
 	}
 }
 
@@ -225,7 +225,7 @@ func Restoring(folder, uuid string) Advice {
 func QuotaForRestore(bucket string, bytes int64) Advice {
 	return Advice{
 		"Add nodes and rebalance, or raise the quota, and then repeat the restore",
-		command("buckets edit", bucket, "--quota", fmt.Sprintf("%dMiB", bytes>>20)),
+		With(command("buckets edit", bucket), Flag("--quota", fmt.Sprintf("%dMiB", bytes>>20))),
 	}
 }
 
@@ -277,7 +277,7 @@ func UnfinishedRestart(out string, flags ...string) Advice {
 		text += ". It uses --run; if it was interrupted, this shows the command that continues it"
 		return Advice{text, command("machines restart")}
 	}
-	return Advice{text + ". If it was interrupted, continue it", command("machines restart", flags...)}
+	return Advice{text + ". If it was interrupted, continue it", With(command("machines restart"), flags...)}
 }
 
 // RebuildFirst advises rebuilding missing replicas on the surviving nodes, before a new node that
@@ -325,21 +325,22 @@ func Unfinished() Advice { return Advice{"Continue the rebalance", command("reba
 // isn't nil, the suggested command uses --keep instead of --remove. An empty list of buckets means
 // all buckets.
 func Leaving(nodes, keep, buckets []string) Advice {
-	args := []string{"--remove", strings.Join(nodes, ",")}
+	flag := Flag("--remove", strings.Join(nodes, ","))
 	if keep != nil {
-		args = []string{"--keep", strings.Join(keep, ",")}
+		flag = Flag("--keep", strings.Join(keep, ","))
 	}
+	line := With(command("rebalance"), flag)
 	if len(buckets) > 0 {
-		args = append(args, "--bucket", strings.Join(buckets, ","))
+		line = With(line, Flag("--bucket", strings.Join(buckets, ",")))
 	}
-	return Advice{"Finish taking " + And(nodes) + " out; any other rebalance cancels the removal", command("rebalance", args...)}
+	return Advice{"Finish taking " + And(nodes) + " out; any other rebalance cancels the removal", line}
 }
 
 // LeavingDown is like [Leaving], for a removal of failed-over nodes of which some are down. It
 // needs consent, because their diverged changes can't be saved.
 func LeavingDown(nodes, down, buckets []string) Advice {
 	way := Leaving(nodes, nil, buckets)
-	return Advice{way.Text + ". That gives up any changes that are only on " + And(down), way.Command + " --allow-loss"}
+	return Advice{way.Text + ". That gives up any changes that are only on " + And(down), With(way.Command, "--allow-loss")}
 }
 
 // FullDiskHandover advises a graceful failover for a node that is about to stop and has a full
@@ -379,7 +380,7 @@ func StoppedFailover(nodes []string) Advice {
 
 // NotEmptied is for a node that should be empty but isn't, after a rebalance of some buckets only.
 func NotEmptied(node string) Advice {
-	return Advice{"To move that data too", command("rebalance", "--remove", node)}
+	return Advice{"To move that data too", With(command("rebalance"), Flag("--remove", node))}
 }
 
 // The following advice is for a manager whose store is outdated or lost.
@@ -393,8 +394,10 @@ func StoreOlder(bucket string) Advice {
 // newest, because the given nodes don't answer. It recommends going on without them if they are
 // gone for good.
 func StoreUnconfirmed(bucket string, nodes []string) Advice {
-	return Advice{"Or continue without those nodes, if they are gone for good", command("buckets adopt",
-		bucket, "--without", strings.Join(nodes, ","))}
+	return Advice{
+		"Or continue without those nodes, if they are gone for good",
+		With(command("buckets adopt", bucket), Flag("--without", strings.Join(nodes, ","))),
+	}
 }
 
 // Exchanged is the advice for nodes whose KV engines have swapped addresses with each other. It
@@ -404,15 +407,15 @@ func StoreUnconfirmed(bucket string, nodes []string) Advice {
 // The argument gives each node's current address by name. An empty address becomes a placeholder in
 // the command.
 func Exchanged(addrs map[string]string) Advice {
-	line := command("nodes edit")
+	var edits []string
 	for _, name := range slices.Sorted(maps.Keys(addrs)) {
 		addr := "HOST:PORT"
 		if addrs[name] != "" {
-			addr = Word(addrs[name])
+			addr = argument(addrs[name])
 		}
-		line += " " + Word(name) + "=" + addr
+		edits = append(edits, argument(name)+"="+addr)
 	}
-	return Advice{"Enter the current addresses of the nodes", line}
+	return Advice{"Enter the current addresses of the nodes", typed("nodes edit", edits...)}
 }
 
 // NodeTaken is the advice for a node that says it belongs to another cluster. That may be true, or
@@ -424,7 +427,10 @@ func NodeTaken() Advice {
 // BucketTaken returns the advice for a bucket that can't be created because a node already has a
 // bucket of that name.
 func BucketTaken(bucket string) Advice {
-	return Advice{"If this manager has lost its store, recover the map from the nodes", command("buckets adopt", bucket, "--standalone")}
+	return Advice{
+		"If this manager has lost its store, recover the map from the nodes",
+		With(command("buckets adopt", bucket), "--standalone"),
+	}
 }
 
 // Replaced is the advice for a manager that has stopped because the nodes' agents take their
@@ -450,15 +456,15 @@ func NotMember(name, addr, group, agent, external string, systemPort int) Advice
 	if group != "" {
 		addr += "," + group
 	}
-	line := command("nodes add") + " " + Word(name) + "=" + Word(addr)
+	line := typed("nodes add", argument(name)+"="+argument(addr))
 	if agent != "" {
-		line += " --agent " + Word(agent)
+		line = With(line, Flag("--agent", agent))
 	}
 	if external != "" {
-		line += " --external " + Word(external)
+		line = With(line, Flag("--external", external))
 	}
 	if systemPort != 0 {
-		line += fmt.Sprintf(" --system-port %d", systemPort)
+		line = With(line, Flag("--system-port", fmt.Sprint(systemPort)))
 	}
 	return Advice{"Remove the node from the configuration, or add it to the cluster", line}
 }
@@ -468,7 +474,8 @@ func NotMember(name, addr, group, agent, external string, systemPort int) Advice
 func SettingDiffers(kind, name, key, configured string) Advice {
 	flag := "--" + strings.ReplaceAll(key, "_", "-")
 	return Advice{
-		"Edit the configuration to match the cluster, or apply the configured value", command(kind+" edit", name, flag, configured),
+		"Edit the configuration to match the cluster, or apply the configured value",
+		With(command(kind+" edit", name), Flag(flag, configured)),
 	}
 }
 
@@ -477,7 +484,7 @@ func SettingDiffers(kind, name, key, configured string) Advice {
 func KeepQuota(bucket string, bytes uint64) Advice {
 	return Advice{
 		"Delete documents, or keep the higher quota before the engine restarts",
-		command("buckets edit", bucket, "--quota", fmt.Sprint((bytes-1)>>20+1, "MiB")),
+		With(command("buckets edit", bucket), Flag("--quota", fmt.Sprint((bytes-1)>>20+1, "MiB"))),
 	}
 }
 
@@ -547,14 +554,17 @@ func EtcdUnlisted() Advice {
 func ScriptNotRun(folder string) Advice {
 	return Advice{
 		"The folder was prepared for a script that has not changed a machine yet. To undo that",
-		command("machines cancel --folder", folder),
+		With(command("machines cancel"), Flag("--folder", folder)),
 	}
 }
 
 // OutdatedFolder advises updating the folder that "shearpin init" wrote, when its list of the
 // managers' addresses is out of date.
 func OutdatedFolder(folder string) Advice {
-	return Advice{"The managers have changed since this folder was written. Update it", command("machines update --folder", folder)}
+	return Advice{
+		"The managers have changed since this folder was written. Update it",
+		With(command("machines update"), Flag("--folder", folder)),
+	}
 }
 
 // ManagerDown is the advice for a machine whose manager or member of etcd isn't running. host is
@@ -573,11 +583,11 @@ func ManagerDown(host string) Advice {
 func MachineLost(node string) Advice {
 	machine, name := "the missing manager's machine", "NAME"
 	if node != "" {
-		machine, name = "the machine of "+node, Word(node)
+		machine, name = "the machine of "+node, node
 	}
 	return Advice{
 		"If " + machine + " is lost for good, replace it. For a cluster that init made",
-		command("machines replace") + " " + name + " NAME=ADDRESS",
+		command("machines replace", name) + " NAME=ADDRESS",
 	}
 }
 
@@ -606,11 +616,13 @@ func NoConfiguration() Advice { return Advice{"Write an initial configuration", 
 
 // Configured is for a configuration file that has just been written.
 func Configured(file string) Advice {
-	return Advice{"Start the nodes listed in the file, then the manager", command("serve", "--config", file)}
+	return Advice{"Start the nodes listed in the file, then the manager", With(command("serve"), Flag("--config", file))}
 }
 
 // Started is for a cluster whose services have just been started.
-func Started() Advice { return Advice{"Wait until the cluster works", command("wait", "--healthy")} }
+func Started() Advice {
+	return Advice{"Wait until the cluster works", With(command("wait"), "--healthy")}
+}
 
 // NoCertificates is for managers and agents that lack the certificates to authenticate each other.
 func NoCertificates() Advice {
@@ -646,21 +658,4 @@ func Once(nodes, texts []string) (lines []string) {
 		lines[at[current]] += "; the same for " + And(nodes)
 	}
 	return lines
-}
-
-// command builds a command line. It quotes the arguments, because they come from users.
-func command(name string, args ...string) string {
-	line := "shearpin " + name
-	for _, arg := range args {
-		line += " " + Word(arg)
-	}
-	return line
-}
-
-// Word returns a name as one word of a shell command, quoted if necessary.
-func Word(name string) string {
-	if strings.Trim(name, "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789-_.:/@%+,") == "" && name != "" {
-		return name
-	}
-	return "'" + strings.ReplaceAll(name, "'", `'\''`) + "'"
 }

@@ -18,6 +18,6 @@ func Buckets(names []string) string {
 func QuotaForReplicas(bucket string, bytes int64) Advice {
 	return Advice{
 		"To make room for the missing replicas, add a node, or raise the quota if the machines have the memory",
-		command("buckets edit", bucket, "--quota", strconv.FormatInt(bytes>>20, 10)+"MiB"),
+		With(command("buckets edit", bucket), Flag("--quota", strconv.FormatInt(bytes>>20, 10)+"MiB")),
 	}
 }

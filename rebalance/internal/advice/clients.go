@@ -58,7 +58,7 @@ func NotPersistingOnlyCopies(node string) Advice {
 	return Advice{
 		"The latest changes on " + node + " are only in its memory, and some have no replica, so don't restart its engine yet. " +
 			"First move its data to other nodes, after adding one if it is the only node; then restart the engine, and add the node again",
-		command("rebalance --remove", node),
+		With(command("rebalance"), Flag("--remove", node)),
 	}
 }
 

@@ -8,7 +8,7 @@ import "strconv"
 func SaveConflictingCollections(bucket string) Advice {
 	return Advice{
 		"First stop the applications that use either version, and back up the documents of both to a new folder",
-		command("backup create", bucket, "FOLDER", "--in-conflict"),
+		With(command("backup create", bucket, "FOLDER"), "--in-conflict"),
 	}
 }
 
@@ -51,7 +51,7 @@ func DropOrphanedCollection(bucket, version string) Advice {
 func RestoreConflictingCollection(folder, bucket string, backup int, collection string) Advice {
 	return Advice{
 		"Once that is resolved, restore what you need under a name of your choice",
-		command("backup restore", folder, bucket, "--backup", strconv.Itoa(backup),
-			"--collection", collection, "--into", "SCOPE.COLLECTION"),
+		With(command("backup restore", folder, bucket), Flag("--backup", strconv.Itoa(backup)),
+			Flag("--collection", collection), Flag("--into", "SCOPE.COLLECTION")),
 	}
 }

@@ -12,7 +12,7 @@ func ShowCopiesInDoubt() Advice { return Advice{"See what each vbucket needs", c
 
 // ShowDifferences is for vbuckets whose copies have different documents.
 func ShowDifferences(bucket string, vbuckets []string) Advice {
-	return Advice{"See how they differ", command("verify", bucket, "--documents", "--vbuckets", strings.Join(vbuckets, ","))}
+	return Advice{"See how they differ", With(command("verify", bucket), "--documents", Flag("--vbuckets", strings.Join(vbuckets, ",")))}
 }
 
 // KeepCopy advises resolving differences between copies by keeping one node's copy, and rebuilding
@@ -26,7 +26,7 @@ func KeepCopy(bucket, node string, vbuckets []string) Advice {
 	if node != "" {
 		text = "A maximum TTL has shortened expiries, and " + node + " has the latest ones. Rebuild the other copies from it"
 	}
-	return Advice{text, command("keep-copy", bucket, cmp.Or(node, "NODE"), "--vbuckets", strings.Join(vbuckets, ","))}
+	return Advice{text, With(command("keep-copy", bucket, cmp.Or(node, "NODE")), Flag("--vbuckets", strings.Join(vbuckets, ",")))}
 }
 
 // ReplaceUnreadable is for vbuckets with an unreadable copy. The argument node names a node with a
@@ -50,7 +50,7 @@ func GiveUpCopy(bucket, outside string, vbuckets []string) Advice {
 	return Advice{
 		outside + " may have the right copy, but has left the chain. Start it if it is down, so that its copy is saved. " +
 			"Then keep one in the chain",
-		KeepCopy(bucket, "", vbuckets).Command + " --allow-loss",
+		With(KeepCopy(bucket, "", vbuckets).Command, "--allow-loss"),
 	}
 }
 
@@ -66,7 +66,10 @@ func AfterVerifying(bucket string, vbuckets []string, next Advice) Advice {
 // because they were unreadable. The folder to restore from holds either a backup, or a vbucket copy
 // that was saved before it was discarded.
 func RestoreKeys(folder, bucket, collection, keysFile string) Advice {
-	return Advice{"In " + collection, command("backup restore", folder, bucket, "--collection", collection, "--keys-file", keysFile)}
+	return Advice{
+		"In " + collection,
+		With(command("backup restore", folder, bucket), Flag("--collection", collection), Flag("--keys-file", keysFile)),
+	}
 }
 
 // CompactionFails is for files whose compactions keep failing. The argument node names a node that
@@ -76,7 +79,7 @@ func CompactionFails(bucket, node string, vbuckets []string) Advice {
 	if node == "" {
 		return Advice{
 			cause + "No other copy is known to be intact, so back up what is in memory before the engine restarts",
-			command("backup create", bucket, "FOLDER", "--full"),
+			With(command("backup create", bucket, "FOLDER"), "--full"),
 		}
 	}
 	return Advice{cause + "To rebuild them from " + node, KeepCopy(bucket, node, vbuckets).Command}

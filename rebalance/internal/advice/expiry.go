@@ -6,6 +6,6 @@ package advice
 func LimitOtherCollections(bucket string) Advice {
 	return Advice{
 		"Give the other collections limits of their own, and then remove the bucket's",
-		command("buckets edit", bucket, "--max-ttl", "none"),
+		With(command("buckets edit", bucket), Flag("--max-ttl", "none")),
 	}
 }

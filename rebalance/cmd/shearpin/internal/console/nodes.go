@@ -31,7 +31,7 @@ func (c *Console) Nodes(members []rebalance.Member, statuses []rebalance.NodeSta
 			return text
 		}
 		row := []string{
-			m.Name, m.Addr, orDash(m.Group), string(m.Membership), formatState(n),
+			m.Name, m.Addr, orDash(printable.Line(m.Group)), string(m.Membership), formatState(n),
 			figure(memory(n.Memory)), figure(disk(n.Disk)), orDash(n.Version), trouble.Stamp(n.Since),
 		}
 		if agents {

@@ -36,7 +36,7 @@ func (c *Console) Status(whole client.Status) {
 			fmt.Fprintf(w, "Auto-failover\t%s\n", trouble.AutoFailover(*s.AutoFailover))
 		}
 		fmt.Fprintf(w, "State\t%s\n", s.State)
-		fmt.Fprintf(w, "Cluster\t%s (version %s)\n", s.Cluster.Name, versions(whole))
+		fmt.Fprintf(w, "Cluster\t%s (version %s)\n", printable.Line(s.Cluster.Name), versions(whole))
 		managerRows(w, managers)
 		if p := s.Progress; p != nil {
 			fmt.Fprintf(w, "Rebalance\t%s: %.0f %%, %s\n", s.Run, p.Fraction*100, describe(*p))

@@ -49,15 +49,16 @@ func (l *Live) postStatus(ctx context.Context, b *board, log *notableEvents, bro
 		b.post(slot{event: "status"}, failed(ctx, err))
 		return
 	}
-	buckets := map[string]bool{}
+	shown, buckets := overviewOf(status, broken), map[string]bool{}
 	for _, bucket := range status.Buckets {
 		if chains, err := l.source.Map(ctx, bucket.Name); err == nil { // otherwise the bucket has just been deleted
 			buckets[bucket.Name] = true
 			b.post(slot{"map", bucket.Name}, gridOf(bucket, chains))
+			shown.exemplifyOutage(bucket.Name, chains)
 		}
 	}
 	b.keep(buckets)
-	b.post(slot{event: "status"}, overviewOf(status, broken))
+	b.post(slot{event: "status"}, shown)
 }
 
 // overview is the cluster's status as the page receives it. It adds a report of the problems that
@@ -79,6 +80,18 @@ func overviewOf(s client.Status, broken []cluster.ReplicationRecord) overview {
 		b.Problems, b.ProblemDetails = nil, nil
 	}
 	return o
+}
+
+// exemplifyOutage gives an outage that has no example yet the bucket's first offline vbucket.
+func (o *overview) exemplifyOutage(bucket string, chains vbmap.Map) {
+	for i, f := range o.Trouble.Findings {
+		if f.Down == nil || f.Example != nil {
+			continue
+		}
+		if vb := slices.IndexFunc(chains, func(c vbmap.Chain) bool { return slices.Contains(f.Down, c.Active()) }); vb >= 0 {
+			o.Trouble.Findings[i].Example = &trouble.VBucket{Bucket: bucket, VB: uint16(vb)}
+		}
+	}
 }
 
 // brokenLinks detects broken replications, so that the page can show them promptly. A replication

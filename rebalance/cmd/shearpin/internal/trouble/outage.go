@@ -22,7 +22,7 @@ func Outage(s cluster.Status) []Finding {
 		actives += conditions.Unreachable(s, b)
 	}
 	f := findingf(Critical, "With %s down, clients cannot use %s, and rebalances fail.", advice.And(names), printable.Count(actives, "vbucket"))
-	f.Details, f.Example = consequences(s, names)
+	f.Details, f.Down = consequences(s, names), names
 	return []Finding{f}
 }
 
@@ -72,16 +72,13 @@ func split(b cluster.BucketStatus, down []string) (explained, rest cluster.Bucke
 const namedBuckets = 2
 
 // consequences describes how the buckets are affected by the nodes that are down.
-func consequences(s cluster.Status, down []string) (lines []string, example *VBucket) {
+func consequences(s cluster.Status, down []string) (lines []string) {
 	var buckets, notDurable, notWritable, held int
 	for _, b := range s.Buckets {
 		explained, _ := split(b, down)
 		found := Bucket(explained)
 		if len(found) == 0 {
 			continue
-		}
-		if example == nil && len(explained.Held) > 0 {
-			example = &VBucket{b.Name, explained.Held[0].VB}
 		}
 		if b.HasMinDurability() {
 			notWritable += explained.Map.NotDurable
@@ -92,7 +89,7 @@ func consequences(s cluster.Status, down []string) (lines []string, example *VBu
 		held = held + len(explained.Held)
 	}
 	if buckets <= namedBuckets {
-		return lines, example
+		return lines
 	}
 	lines = []string{fmt.Sprintf("%d buckets are affected", buckets)}
 	if notDurable > 0 {
@@ -104,5 +101,5 @@ func consequences(s cluster.Status, down []string) (lines []string, example *VBu
 	if held > 0 {
 		lines = append(lines, "the janitor can't repair "+printable.Count(held, "vbucket")+" meanwhile")
 	}
-	return lines, example
+	return lines
 }

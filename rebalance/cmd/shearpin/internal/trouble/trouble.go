@@ -42,6 +42,9 @@ type Finding struct {
 	// Example is one of the affected vbuckets. The operator can learn what to do by asking the
 	// manager to explain that vbucket.
 	Example *VBucket `json:"example,omitempty"`
+	// Down names the nodes of an outage. An outage has no Example, because the status doesn't say
+	// which vbuckets have their actives on those nodes. A caller that has the maps can choose one.
+	Down []string `json:"-"`
 
 	// vbuckets and condition are only set for a finding such as "orders: 12 vbuckets without an
 	// active", where they are 12 and "without an active". They allow the findings of several
