@@ -108,12 +108,14 @@ var stories = map[string]func(t *testing.T){
 	"a node is failed over automatically": func(t *testing.T) {
 		c := newFaultyCluster(t, 4, 4, 1)
 		c.startAgents()
-		c.require("shearpin auto-failover on --after 1s; shearpin auto-failover --rebuild-after 1s")
+		c.require("shearpin auto-failover on --after 1s --rebuild-after 1h")
 		require.NoError(t, c.nodes[1].Stop())
-		text := c.awaitOutput("shearpin status", "all vbuckets have their replicas again")
+		text := c.awaitOutput("shearpin status", "other nodes have taken over")
 		c.reads(c.awaitOutput("shearpin reports", "Automatic failover of n1"), advice.Healed([]string{"n1"}))
 		c.follow(text, advice.NoFailoversLeft())
 		c.awaitOutput("shearpin auto-failover", "0 of 1 used")
+		c.require("shearpin auto-failover --rebuild-after 1s")
+		text = c.awaitOutput("shearpin status", "all vbuckets have their replicas again")
 		c.requireDocuments()
 
 		c.require("shearpin buckets create single --vbuckets 8 --replicas 0")
@@ -548,7 +550,8 @@ var stories = map[string]func(t *testing.T){
 		text = c.awaitOutput("shearpin explain orders 0", "that the active lacks")
 		assert.Regexp(t, name+` +- +dead +7 `, text, "what would be given up")
 		c.follow(text, advice.Diverged(name))
-		c.require("shearpin buckets create carts --vbuckets 4 --replicas 1; shearpin rebalance --bucket carts") // this node has no such copy
+		c.require("shearpin buckets create carts --vbuckets 4 --replicas 1")
+		c.require("shearpin rebalance --bucket carts") // this node has no such copy
 		c.require("shearpin rebalance")
 		assert.NotContains(t, c.awaitOutput("shearpin explain orders 0", "orders"), "that the active lacks")
 		c.requireDocuments()

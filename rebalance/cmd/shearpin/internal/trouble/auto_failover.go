@@ -87,7 +87,7 @@ func AutoFailoverActivity(s cluster.Status) (found []Finding) {
 			"an automatic failback will give %s its actives back, once it has stayed healthy and the replicas are in sync", node))
 	}
 	if on && a.Count >= a.MaxNodes && len(s.Returns) > 0 {
-		found = append(found, findingf(Warning, "the limit of automatic failovers has been reached, until %s is back. %v",
+		found = append(found, findingf(Warning, "the limit of automatic failovers has been reached, at most until %s is back. %v",
 			s.Returns[0].Node, advice.NoFailoversLeft()))
 	} else if on && a.Count >= a.MaxNodes {
 		found = append(found, findingf(Warning,
