@@ -241,7 +241,8 @@ func TestAStoppedRebalanceIsNotResumed(t *testing.T) {
 		fc.stuckAt(5)
 		run := fc.start()
 		synctest.Wait()
-		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+		origin := Origin{Who: "oncall", Reason: "peak hours"}
+		ctx, cancel := context.WithTimeout(WithOrigin(t.Context(), origin), time.Second)
 		defer cancel()
 		require.Error(t, run.Stop(ctx), "the takeover has begun")
 		fc.replaceManager()
@@ -250,6 +251,7 @@ func TestAStoppedRebalanceIsNotResumed(t *testing.T) {
 		require.NoError(t, err)
 		require.Len(t, reports, 1)
 		assert.Equal(t, Interrupted, reports[0].Outcome)
+		assert.Equal(t, &origin, reports[0].StoppedBy)
 	})
 }
 

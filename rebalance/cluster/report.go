@@ -60,8 +60,8 @@ type Report struct {
 	// original rebalance.
 	Who    string `json:"who,omitempty"`
 	Reason string `json:"reason,omitempty"`
-	// StoppedBy says who first asked to stop the rebalance, and why. It is nil if the rebalance has
-	// ended for another cause, or if the request had no [Origin].
+	// StoppedBy says who first asked to stop the rebalance, and why. It is nil if nobody asked, if
+	// the request had no [Origin], or if the rebalance completed or failed all the same.
 	StoppedBy *Origin `json:"stopped_by,omitempty"`
 	// Message is the outcome in one sentence.
 	Message string `json:"completion_message"`

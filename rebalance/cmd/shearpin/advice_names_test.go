@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/advice"
 	"github.com/shearpin/shearpin/test/needs"
 )
@@ -58,4 +59,11 @@ func TestAdviceKeepsANameThatLooksLikeAFlag(t *testing.T) {
 	}
 	assert.Equal(t, "shearpin buckets adopt --standalone -- -x", advice.BucketTaken("-x").Command)
 	assert.Equal(t, "shearpin buckets adopt x --standalone", advice.BucketTaken("x").Command)
+}
+
+func TestFlagsCanBeAddedToAnErrorThatEndsInAdvice(t *testing.T) {
+	refusal := &cluster.AdoptIncompleteError{Bucket: "-x", Nodes: []string{"n1"}}
+	text := advice.With(refusal.Error(), "--standalone", advice.Flag("--config", "-my.yaml"))
+	_, line, _ := strings.Cut(text, "run ")
+	assert.ElementsMatch(t, []any{"-x", "n1", true, "-my.yaml"}, valuesIn(t, line))
 }

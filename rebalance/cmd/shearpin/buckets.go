@@ -381,7 +381,8 @@ func (c *bucketsAdoptCommand) standalone(s streams) (err error) {
 	defer func() { err = cmp.Or(err, closeAll(ctx)) }()
 	adopted, err := serve.Adopt(ctx, cluster, c.Name, c.Without)
 	if errors.As(err, new(*rebalance.AdoptIncompleteError)) { // its text ends with a command for a running manager
-		return fmt.Errorf("%w --standalone --config %s", err, advice.Word(c.path()))
+		text := advice.With(err.Error(), "--standalone", advice.Flag("--config", c.path()))
+		return fmt.Errorf("%s%.0w", text, err) // wraps err without repeating it
 	}
 	if err != nil {
 		return err

@@ -10,8 +10,6 @@ import (
 	"strings"
 	"sync"
 	"sync/atomic"
-	"unicode"
-	"unicode/utf8"
 
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/rebalance/cluster"
@@ -497,19 +495,6 @@ func (ms *Members) AnnounceMoves(ctx context.Context, buckets *store.Buckets) er
 
 // ErrNoNodes means that the cluster has no nodes.
 var ErrNoNodes = errors.New("rebalance: Config.Nodes is empty, and the store knows no nodes")
-
-// CheckNewName rejects node names that contain spaces or invisible characters. Node names are part
-// of connection names, and engines split requests about connections at spaces. Older stores may
-// already contain such names.
-func CheckNewName(name string) error {
-	switch {
-	case strings.ContainsFunc(name, unicode.IsSpace):
-		return settings.InvalidNode(name, "a node's name must not contain blanks")
-	case !utf8.ValidString(name) || strings.ContainsFunc(name, func(r rune) bool { return !unicode.IsPrint(r) }):
-		return settings.InvalidNode(fmt.Sprintf("%q", name), "a node's name must consist of printable characters")
-	}
-	return nil
-}
 
 // ClientNodes returns the nodes as they are published to clients.
 func (ms *Members) ClientNodes() []publish.Node {

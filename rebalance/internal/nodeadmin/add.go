@@ -24,9 +24,6 @@ func (a *Admin) AddNode(ctx context.Context, node cluster.Node) error {
 		}
 	}
 	if _, known := a.Members.Get(node.Name); !known {
-		if err := catalog.CheckNewName(node.Name); err != nil { // before the engine is marked as this cluster's
-			return err
-		}
 		if err := a.Engines.CheckNew(ctx, node, a.checkAdded); err != nil {
 			return err
 		}
@@ -41,9 +38,6 @@ func (a *Admin) AddNode(ctx context.Context, node cluster.Node) error {
 			if known.Name == node.Name {
 				return nameTaken(known.Node)
 			}
-		}
-		if err := catalog.CheckNewName(node.Name); err != nil {
-			return err
 		}
 		doc.Members = append(doc.Members, cluster.Member{Node: node, Membership: cluster.Active})
 		doc.SetAgent(node.Name, "", node.Agent)

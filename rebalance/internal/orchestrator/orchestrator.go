@@ -1,6 +1,7 @@
 package orchestrator
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"slices"
@@ -209,7 +210,7 @@ func (o *orchestrator) recordControl(c *actors.Context, from actors.From, m cont
 	var record func(*unfinishedRebalance)
 	switch command := m.command.(type) {
 	case nil:
-		record = func(u *unfinishedRebalance) { u.Stopping = true }
+		record = func(u *unfinishedRebalance) { u.Stopping, u.StoppedBy = true, cmp.Or(u.StoppedBy, m.stoppedBy) }
 	case rebalancer.PauseMoves:
 		record = func(u *unfinishedRebalance) { u.Paused = command.Paused }
 	}

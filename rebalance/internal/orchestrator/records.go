@@ -402,6 +402,7 @@ func (r *records) interruptedReport(ctx context.Context, now time.Time) (_ runni
 	}
 	progress.FinishReport(&report)
 	if next != nil && next.Stopping {
+		report.StoppedBy = next.StoppedBy
 		if err := r.Members.EndLeaving(ctx, report.ID); err != nil {
 			return runningRecord{}, false, err
 		}
@@ -456,8 +457,9 @@ type unfinishedRebalance struct {
 	// Fruitless counts how many managers in a row have died without completing a single move of
 	// this rebalance.
 	Fruitless int `json:"fruitless,omitempty"`
-	// Stopping means that the rebalance was told to stop.
-	Stopping bool `json:"stopping,omitempty"`
+	// Stopping means that the rebalance was told to stop. StoppedBy is as in [cluster.Report].
+	Stopping  bool            `json:"stopping,omitempty"`
+	StoppedBy *cluster.Origin `json:"stopped_by,omitempty"`
 	// Throttle is the throttle that a command has set; nil means the configured one.
 	Throttle *cluster.Throttle `json:"throttle,omitempty"`
 	// Paused means that no move begins until the rebalance is resumed.

@@ -366,6 +366,10 @@ func (j *Job) adapt(b *plannedBucket, status cluster.Status, filled []string) {
 		}
 	}
 	b.Directory = defaults.GivenDirectory(b.Directory)
+	if err := defaults.CheckNewDirectory(b.Directory); err != nil && (b.existing == nil || b.replaces) {
+		j.Warn(fmt.Sprintf("%q gets the default directory instead of %q: %v", b.Name, b.Directory, err))
+		b.Directory = ""
+	}
 }
 
 // createBucket ensures that the bucket b exists with the planned settings.

@@ -76,3 +76,13 @@ func TestUsersKeepTheirRolesForABucketThatARestoreReplaces(t *testing.T) {
 	require.Len(t, requests, 1)
 	assert.Equal(t, `/api/v1/users/shop {"roles":["data_reader:orders"]}`, <-requests)
 }
+
+func TestBackupWithADirectoryThatIsNoLongerAllowedIsRestored(t *testing.T) {
+	var warnings []string
+	job := Job{Warn: func(text string) { warnings = append(warnings, text) }}
+	b := plannedBucket{bucket: bucket{UUID: "1", Bucket: client.Bucket{Name: "orders", Replicas: new(0), Directory: "/a;b"}}}
+	job.adapt(&b, cluster.Status{Members: []cluster.Member{{Membership: cluster.Active}}}, nil)
+	assert.Empty(t, b.Directory)
+	require.Len(t, warnings, 1)
+	assert.Contains(t, warnings[0], `"orders" gets the default directory instead of "/a;b"`)
+}

@@ -21,7 +21,8 @@ func Outage(s cluster.Status) []Finding {
 	for _, b := range s.Buckets {
 		actives += conditions.Unreachable(s, b)
 	}
-	f := findingf(Critical, "With %s down, clients cannot use %s, and rebalances fail.", advice.And(names), printable.Count(actives, "vbucket"))
+	f := findingf(Critical, "With %s down, clients cannot use %s, and rebalances fail.",
+		advice.And(names), printable.Count(actives, "vbucket"))
 	f.Details, f.Down = consequences(s, names), names
 	return []Finding{f}
 }
