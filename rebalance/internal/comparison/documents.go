@@ -15,6 +15,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
 	"github.com/shearpin/shearpin/rebalance/internal/findings"
 	"github.com/shearpin/shearpin/rebalance/internal/maxttl"
+	"github.com/shearpin/shearpin/rebalance/internal/remote/engine"
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
 	"github.com/shearpin/shearpin/rebalance/internal/util/timing"
 	"github.com/shearpin/shearpin/rebalance/internal/verify"
@@ -51,6 +52,14 @@ type documentCheck struct {
 	// node is still persisting other copies. The disk is then slow rather than stuck, so the node's
 	// other copies are still read.
 	metSlowDisk *atomic.Bool
+	producers   *engine.Producers
+}
+
+// beginCheck returns a check of a bucket's documents, without their values. The caller must call
+// done afterwards.
+func (c *Comparer) beginCheck(bucket string) (check documentCheck, done func()) {
+	check = documentCheck{Comparer: c, bucket: bucket, stuck: new(sync.Map), producers: engine.NewProducers()}
+	return check, check.producers.Close
 }
 
 const (
@@ -94,7 +103,9 @@ func (c *Comparer) verifyDocuments(
 			return err
 		}
 	}
-	check := documentCheck{Comparer: c, bucket: doc.Name, values: values, skew: c.clockSkew(ctx, doc), stuck: new(sync.Map)}
+	check, done := c.beginCheck(doc.Name)
+	defer done()
+	check.values, check.skew = values, c.clockSkew(ctx, doc)
 	found, err := c.Findings.Of(ctx, doc)
 	if err != nil {
 		return err

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"maps"
 	"slices"
-	"sync"
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/advice"
@@ -190,7 +189,9 @@ func (c documentCheck) record(ctx context.Context, e *examination) error {
 // ReadCopy fails with [cluster.ErrCopiesInDoubt] if the copy is unreadable and another copy that
 // could be kept instead is, or may be, readable. Any other error means that the answer is unknown.
 func (c *Comparer) ReadCopy(ctx context.Context, bucket, node string, vb uint16) error {
-	isReadable, err := documentCheck{Comparer: c, bucket: bucket, stuck: new(sync.Map)}.isReadable(ctx, node, vb)
+	check, done := c.beginCheck(bucket)
+	defer done()
+	isReadable, err := check.isReadable(ctx, node, vb)
 	if err != nil {
 		return err
 	}

@@ -112,7 +112,7 @@ func (s *readings) open(ctx context.Context, node string, onlyKeys bool) (docs v
 		return docs, nil, fmt.Errorf("%w %q", cluster.ErrUnknownNode, node)
 	}
 	of := engine.Copy{Bucket: s.bucket, VB: s.vb, End: docs.End, Values: s.values, OnlyKeys: onlyKeys}
-	all, done, err := copies.Documents(ctx, of)
+	all, done, err := copies.Documents(ctx, of, s.producers)
 	if err != nil {
 		s.noteStuck(node, err)
 		return docs, nil, err

@@ -1,9 +1,7 @@
 package engine
 
 import (
-	"cmp"
 	"context"
-	"crypto/rand"
 	"crypto/tls"
 	"errors"
 	"fmt"
@@ -14,7 +12,6 @@ import (
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance/internal/mgmt"
-	"github.com/shearpin/shearpin/rebalance/internal/vbstream"
 	"github.com/shearpin/shearpin/rebalance/internal/verify"
 )
 
@@ -27,9 +24,10 @@ type Access interface {
 	Login(ctx context.Context, user kv.Credentials, bucket string) error
 	// MayChange is like Login, but checks whether a user may change a bucket's collections.
 	MayChange(ctx context.Context, user kv.Credentials, bucket string) error
-	// Documents reads the documents of a copy, as [vbstream.Reader.Copy] does. done must be called
-	// afterwards.
-	Documents(ctx context.Context, of Copy) (all iter.Seq2[verify.Document, error], done func(), err error)
+	// Documents reads the documents of a copy, as vbstream.Reader.Copy does. done must be called
+	// afterwards, once. Direct connections are taken from kept and left there, whereas an agent
+	// keeps its own.
+	Documents(ctx context.Context, of Copy, kept *Producers) (all iter.Seq2[verify.Document, error], done func(), err error)
 }
 
 // Copy says which copy to read, up to which seqno, and whether to include values.
@@ -131,48 +129,8 @@ func (d direct) MayChange(ctx context.Context, user kv.Credentials, bucket strin
 	return err
 }
 
-func (d direct) Documents(ctx context.Context, of Copy) (iter.Seq2[verify.Document, error], func(), error) {
-	client, err := kv.Connect(ctx, d.endpoint, of.Bucket)
-	if err != nil {
-		return nil, nil, err
-	}
-	all, done, err := documentsOf(ctx, d.endpoint, client, of)
-	if err != nil {
-		_ = client.Close()
-		return nil, nil, err
-	}
-	return all, func() {
-		done()
-		_ = client.Close() // it was only used for queries
-	}, nil
-}
-
-// documentsOf is [Access.Documents] with an existing connection for the queries.
-func documentsOf(
-	ctx context.Context, at kv.Endpoint, queries vbstream.Engine, of Copy,
-) (iter.Seq2[verify.Document, error], func(), error) {
-	conn, err := kv.OpenDCP(ctx, at, kv.DCPOpen{
-		Bucket: of.Bucket, Name: "shearpin:verify:" + rand.Text(), Role: kv.Producer, WithoutValues: !of.Values, WithoutSnappy: true,
-		OnlyKeys: of.OnlyKeys,
-	})
-	if err != nil {
-		return nil, nil, err
-	}
-	unwatch := context.AfterFunc(ctx, func() { kv.Abort(conn) })
-	all := func(yield func(verify.Document, error) bool) {
-		for doc, err := range verify.DocumentsIn(vbstream.NewReader(conn).Copy(ctx, queries, vbstream.Part{VB: of.VB, To: of.End})) {
-			if err != nil {
-				err = cmp.Or(context.Cause(ctx), err)
-			}
-			if !yield(doc, err) {
-				return
-			}
-		}
-	}
-	return all, func() {
-		unwatch()
-		kv.Abort(conn)
-	}, nil
+func (d direct) Documents(ctx context.Context, of Copy, kept *Producers) (iter.Seq2[verify.Document, error], func(), error) {
+	return kept.documents(ctx, d.endpoint, nil, of)
 }
 
 // Through returns access to a node's engine through its agent.

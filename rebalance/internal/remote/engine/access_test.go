@@ -49,9 +49,9 @@ func TestAnAgentReportsWhichEngineIsAtAnAddress(t *testing.T) {
 	require.Error(t, err)
 }
 
-func collected(t *testing.T, access Access, of Copy) (docs []verify.Document) {
+func collected(t *testing.T, access Access, of Copy, kept *Producers) (docs []verify.Document) {
 	t.Helper()
-	all, done, err := access.Documents(t.Context(), of)
+	all, done, err := access.Documents(t.Context(), of, kept)
 	require.NoError(t, err)
 	defer done()
 	for d, err := range all {
@@ -81,13 +81,13 @@ func TestDocumentsCanBeReadThroughTheAgent(t *testing.T) {
 		{Bucket: "orders", End: 3},
 		{Bucket: "orders"},
 	} {
-		direct := collected(t, Direct(b.endpoint(), false), of)
+		direct := collected(t, Direct(b.endpoint(), false), of, producers(t))
 		assert.Len(t, direct, written*min(1, int(of.End)), "an engine finishes the snapshot that has the end seqno")
-		assert.Equal(t, direct, collected(t, Through(b.call, "n1"), of))
+		assert.Equal(t, direct, collected(t, Through(b.call, "n1"), of, nil))
 	}
 
 	for range maxReaders + 1 {
-		_, done, err := Through(b.call, "n1").Documents(t.Context(), Copy{Bucket: "orders", End: written})
+		_, done, err := Through(b.call, "n1").Documents(t.Context(), Copy{Bucket: "orders", End: written}, nil)
 		require.NoError(t, err, "a reader that is abandoned makes room for the next")
 		done()
 	}
@@ -104,6 +104,6 @@ func TestDocumentsCanBeReadThroughTheAgent(t *testing.T) {
 	_, err = b.engine.documents(t.Context(), "orders", Question{Connection: next.Connection, Page: 9})
 	require.ErrorIs(t, err, errReader)
 
-	_, _, err = Through(b.call, "n1").Documents(t.Context(), Copy{Bucket: "none", End: 1})
+	_, _, err = Through(b.call, "n1").Documents(t.Context(), Copy{Bucket: "none", End: 1}, nil)
 	require.Error(t, err)
 }

@@ -88,7 +88,8 @@ func (e *Engine) documents(ctx context.Context, bucket string, q Question) (any,
 func (e *Engine) read(ctx context.Context, of Copy) (*reader, error) {
 	life, end := context.WithCancel(e.life)
 	stop := context.AfterFunc(ctx, end)
-	all, done, err := documentsOf(life, e.Endpoint(), pooled{e.connections, of.Bucket}, of) //nolint:contextcheck // it outlives the request
+	queries := pooled{e.connections, of.Bucket}
+	all, done, err := e.producers.documents(life, e.Endpoint(), queries, of) //nolint:contextcheck // it outlives the request
 	if !stop() && err == nil {
 		done()
 		err = context.Cause(ctx)
@@ -138,7 +139,7 @@ func (r *reader) nextPage() (more bool, err error) {
 	return true, nil
 }
 
-func (a viaAgent) Documents(ctx context.Context, of Copy) (iter.Seq2[verify.Document, error], func(), error) {
+func (a viaAgent) Documents(ctx context.Context, of Copy, _ *Producers) (iter.Seq2[verify.Document, error], func(), error) {
 	ask := func(q Question) (p page, err error) {
 		err = a.call(ctx, a.node, "documents", of.Bucket, q, &p)
 		return p, err

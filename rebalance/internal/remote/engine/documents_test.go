@@ -25,7 +25,7 @@ func TestAManagerLearnsThatTheDiskOfACopyIsStuck(t *testing.T) {
 	require.NoError(t, err)
 
 	for _, access := range []Access{Direct(b.endpoint(), false), Through(b.call, "n1")} {
-		all, done, err := access.Documents(t.Context(), Copy{Bucket: "orders", End: 1})
+		all, done, err := access.Documents(t.Context(), Copy{Bucket: "orders", End: 1}, producers(t))
 		if err == nil {
 			for _, last := range all {
 				err = last

@@ -79,6 +79,7 @@ type Engine struct {
 	connections *enginecmd.Pool
 	watched     enginecmd.HandleTable[watchedConn]
 	readers     enginecmd.HandleTable[*reader]
+	producers   *Producers
 	checker     healthChecker
 	// publishing is the lock that is held to compare the engine's map with a new one
 	// and replace it.
@@ -97,6 +98,7 @@ func New(o Options) *Engine {
 		connections: enginecmd.NewPool(func(bucket string) (engineconn.KV, error) { return o.Dial(o.Node, bucket) }, true),
 		watched:     enginecmd.HandleTable[watchedConn]{Limit: maxWatched, Discard: func(w watchedConn) { _ = w.Close() }},
 		readers:     enginecmd.HandleTable[*reader]{Limit: maxReaders, Discard: func(r *reader) { r.end() }},
+		producers:   NewProducers(),
 	}
 	e.life, e.end = context.WithCancel(context.Background())
 	e.checker = healthChecker{life: e.life, timeout: 2 * o.Frozen, connect: e.openHealth, log: o.Log}
@@ -112,6 +114,7 @@ func (e *Engine) Close() error {
 	e.connections.Close()
 	e.watched.Close()
 	e.readers.Close()
+	e.producers.Close()
 	e.checker.close()
 	return nil
 }

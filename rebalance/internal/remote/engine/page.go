@@ -35,7 +35,7 @@ func (p *page) add(d verify.Document) {
 
 // documents decodes the page's documents.
 func (p *page) documents() ([]verify.Document, error) {
-	all := make([]verify.Document, 0, pageSize)
+	all := make([]verify.Document, 0, min(pageSize, len(p.Packed)/packedFields))
 	for rest := p.Packed; len(rest) > 0; {
 		var f [packedFields]uint64
 		for i := range f {
