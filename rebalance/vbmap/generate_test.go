@@ -379,3 +379,18 @@ func ExampleGenerate() {
 	// new copies: 4
 	// on the new node: 2 actives, 2 replicas
 }
+
+// Choosing a node's replica nodes looks at every other node, so that step must not allocate.
+func TestPlanningWithGroupsAllocatesInProportionToTheNodes(t *testing.T) {
+	allocations := func(nodes int) float64 {
+		p := Params{VBuckets: 1024, Replicas: 2, Seed: 1}
+		for i := range nodes {
+			p.Nodes = append(p.Nodes, Node{Name: fmt.Sprint("n", i), Group: fmt.Sprint("g", i%3)})
+		}
+		return testing.AllocsPerRun(1, func() {
+			_, err := Generate(p)
+			require.NoError(t, err)
+		})
+	}
+	assert.Less(t, allocations(1000), 15*allocations(100))
+}

@@ -2,6 +2,7 @@ package vbmap
 
 import (
 	"cmp"
+	"math"
 	"slices"
 )
 
@@ -129,29 +130,50 @@ func (r *relation) keep() {
 			return cmp.Or(cmp.Compare(uses[b], uses[a]), cmp.Compare(a, b))
 		})
 		for _, replicaNode := range useful {
-			if len(r.replicaNodes[activeNode])+r.groupsMissing(activeNode, replicaNode) < r.limit {
+			if len(r.replicaNodes[activeNode])+r.groupsMissing(r.reachOf(activeNode), r.group[replicaNode]) < r.limit {
 				r.add(activeNode, replicaNode)
 			}
 		}
 	}
 }
 
-// groupsMissing supposes that activeNode gains the given replication target. It returns how many
-// more targets in other server groups activeNode would still need to keep each vbucket's copies
-// apart.
-func (r *relation) groupsMissing(activeNode, next int) int {
+// reach describes the server groups of a node and of the replication targets that it has so far.
+type reach struct {
+	// home is the node's own group, and others are the other groups that have one of its targets.
+	home   int
+	others []int
+	// away is the number of targets in those other groups.
+	away int
+}
+
+func (r *relation) reachOf(activeNode int) reach {
+	of := reach{home: r.group[activeNode]}
+	for _, replicaNode := range r.replicaNodes[activeNode] {
+		if group := r.group[replicaNode]; group != of.home {
+			of.away++
+			if !slices.Contains(of.others, group) {
+				of.others = append(of.others, group)
+			}
+		}
+	}
+	return of
+}
+
+// groupsMissing supposes that a node gains a replication target in the given server group. It
+// returns how many more targets in other server groups the node would still need to keep each
+// vbucket's copies apart.
+func (r *relation) groupsMissing(of reach, group int) int {
 	if r.groups == 1 {
 		return 0
 	}
-	home, away := r.group[activeNode], 0
-	seen := map[int]bool{home: true}
-	for _, replicaNode := range append(r.replicaNodes[activeNode][:len(r.replicaNodes[activeNode]):len(r.replicaNodes[activeNode])], next) {
-		if r.group[replicaNode] != home {
-			away++
+	others, away := len(of.others), of.away
+	if group != of.home {
+		away++
+		if !slices.Contains(of.others, group) {
+			others++
 		}
-		seen[r.group[replicaNode]] = true
 	}
-	return max(0, min(r.replicas, r.groups-1)-(len(seen)-1), min(r.replicas, len(r.nodes)-r.size[home])-away)
+	return max(0, min(r.replicas, r.groups-1)-others, min(r.replicas, len(r.nodes)-r.size[of.home])-away)
 }
 
 // admit helps nodes that would get too few replicas, such as new ones. It makes more nodes
@@ -237,22 +259,23 @@ func (r *relation) fill() {
 	}
 }
 
+// bestReplicaNode returns the next replication target of activeNode, or -1 if there is none. It
+// looks at every node, so it does whatever only depends on a node's group beforehand.
 func (r *relation) bestReplicaNode(activeNode int, rank []int) int {
-	best := -1
-	worth := func(node int) [4]int {
-		same := 0
-		if r.closer(activeNode, node) {
-			same = 1
-		}
-		return [4]int{same, r.groupsMissing(activeNode, node), r.activeNodes[node], rank[node]}
+	of, nodes := r.reachOf(activeNode), int64(len(r.nodes))
+	drawback := make([]int64, r.groups)
+	for group := range drawback {
+		drawback[group] = int64(r.groupsMissing(of, group))
 	}
-	var bestWorth [4]int
-	for node := range r.nodes {
-		if node == activeNode || slices.Contains(r.replicaNodes[activeNode], node) {
-			continue
-		}
-		if w := worth(node); best < 0 || slices.Compare(w[:], bestWorth[:]) < 0 {
-			best, bestWorth = node, w
+	if r.groups > 1 {
+		drawback[of.home] += int64(r.replicas) + 1 // worse than any number of missing groups
+	}
+	best, least := -1, int64(math.MaxInt64)
+	for node, group := range r.group {
+		// The criteria are the digits of one number, in the order of their importance.
+		cost := (drawback[group]*nodes+int64(r.activeNodes[node]))*nodes + int64(rank[node])
+		if cost < least && node != activeNode && !slices.Contains(r.replicaNodes[activeNode], node) {
+			best, least = node, cost
 		}
 	}
 	return best
