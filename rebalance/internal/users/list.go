@@ -56,21 +56,20 @@ func (l List) checkNew(name string) error {
 }
 
 // merge returns l with the accounts in others added. They replace any accounts with the same names.
-func (l List) merge(others List) (_ List, err error) {
+func (l List) merge(others List) (List, error) {
+	next := List{}
+	maps.Copy(next, l)
 	for name, a := range others {
-		l = maps.Clone(l)
-		delete(l, name)
-		if err := cmp.Or(l.checkNew(name), checkRoles(a.Roles)); err != nil {
+		delete(next, name)
+		if err := cmp.Or(next.checkNew(name), checkRoles(a.Roles)); err != nil {
 			return nil, err
 		}
 		if !a.Hashes.isWellFormed() { // an engine would refuse the whole file
 			return nil, invalid("the password hashes of %s are malformed", name)
 		}
-		if l, err = l.with(name, a); err != nil {
-			return nil, err
-		}
+		next[name] = account{Canonical(a.Roles), a.Hashes}
 	}
-	return l, nil
+	return next.ifItFits()
 }
 
 // Add returns the list with a user added.
@@ -132,11 +131,16 @@ func (l List) with(name string, a account) (List, error) {
 	next := List{}
 	maps.Copy(next, l)
 	next[name] = a
-	text, err := json.Marshal(next)
+	return next.ifItFits()
+}
+
+// ifItFits returns l, or an error if it is too big for the store.
+func (l List) ifItFits() (List, error) {
+	text, err := json.Marshal(l)
 	if len(text) > maxSize {
 		return nil, invalid("all users and their roles together must fit into %d MiB", maxSize>>20)
 	}
-	return next, err
+	return l, err
 }
 
 func (l List) remove(name string) (List, error) {
