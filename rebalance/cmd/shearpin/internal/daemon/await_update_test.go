@@ -19,7 +19,7 @@ func TestAnEngineIsUpToDateIfItAcceptsExactlyItsPasswords(t *testing.T) {
 		Command: Embedded, Folder: t.TempDir(), Listen: listener.Addr().String(),
 		Local: "127.0.0.1:0", User: "manager", Passwords: []string{"old", "new"},
 	}
-	require.NoError(t, c.write(t.Context(), nil))
+	require.NoError(t, c.write(t.Context(), nil, hashCache{}))
 	node, err := kvnode.Start(kvnode.Options{
 		Name: "n0", Listener: listener, PasswordFile: c.path(passwordsFile),
 		RBACFile: c.path(privilegesFile), Log: slog.New(slog.DiscardHandler),

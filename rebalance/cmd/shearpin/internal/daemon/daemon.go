@@ -112,7 +112,7 @@ func (c *Config) prepare(ctx context.Context) (running *os.File, err error) {
 	}
 	c.recordSurroundings()
 	_ = os.Remove(c.path(hoststat.StoppingFile)) // usually there is none, and a leftover only delays a failover
-	if err := errors.Join(handover.Folder(c.Folder).Clear(), c.write(ctx, nil)); err != nil {
+	if err := errors.Join(handover.Folder(c.Folder).Clear(), c.write(ctx, nil, hashCache{})); err != nil {
 		return nil, errors.Join(err, running.Close())
 	}
 	if err := c.changeGate(gate.afterRestart); err != nil {

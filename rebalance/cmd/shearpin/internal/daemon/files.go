@@ -5,6 +5,7 @@ import (
 	"cmp"
 	"context"
 	"crypto/rand"
+	"crypto/sha256"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -39,7 +40,7 @@ type object = map[string]any
 // "shearpin engine" as well as by the agent. If the agent has received application users from a
 // manager, it passes them in, and write also saves them in usersFile. Otherwise that argument is
 // nil.
-func (c *Config) write(ctx context.Context, received []byte) error {
+func (c *Config) write(ctx context.Context, received []byte, hashed hashCache) error {
 	writing, err := lock(c.path(filesLock), true)
 	if err != nil {
 		return err
@@ -64,13 +65,9 @@ func (c *Config) write(ctx context.Context, received []byte) error {
 	}
 	all.Hashes["@@version@@"] = 2
 	for user, passwords := range map[string][]string{c.User: c.Passwords, keeperUser: {keeperPassword}} {
-		hashes := users.Seeded(keeperPassword + user)
-		for _, password := range passwords {
-			if hashes, err = hashes.With(password); err != nil {
-				return err
-			}
+		if all.Hashes[user], err = hashed.of(user, keeperPassword+user, passwords); err != nil {
+			return err
 		}
-		all.Hashes[user] = hashes
 	}
 	if err := c.writeJSON(settingsFile, settings); err != nil {
 		return err
@@ -79,6 +76,32 @@ func (c *Config) write(ctx context.Context, received []byte) error {
 		return err
 	}
 	return c.writePrivileges(all.Privileges, c.readGate())
+}
+
+// hashCache has the latest password hashes of Shearpin's own users, by name. Hashing is slow on
+// purpose, and these passwords seldom change when the applications' users do.
+type hashCache map[string]cachedHashes
+
+type cachedHashes struct {
+	// input is a digest of the seed and the passwords.
+	input  [sha256.Size]byte
+	hashes users.Hashes
+}
+
+// of returns a user's entry for passwordsFile. The seed is as in [users.Seeded].
+func (c hashCache) of(user, seed string, passwords []string) (hashes users.Hashes, err error) {
+	input := sha256.Sum256(fmt.Appendf(nil, "%q %q", seed, passwords))
+	if c[user].input == input {
+		return c[user].hashes, nil
+	}
+	hashes = users.Seeded(seed)
+	for _, password := range passwords {
+		if hashes, err = hashes.With(password); err != nil {
+			return hashes, err
+		}
+	}
+	c[user] = cachedHashes{input, hashes}
+	return hashes, nil
 }
 
 // keeperEntry is the entry of keeperUser in privilegesFile.

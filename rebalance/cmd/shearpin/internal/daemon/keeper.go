@@ -27,7 +27,7 @@ const (
 	keepInterval  = time.Second
 	retryInterval = 200 * time.Millisecond
 	// refusedInterval is how long to wait before trying again after the daemon has refused an
-	// update. It is long because each attempt hashes passwords, which is expensive.
+	// update. It is long because each attempt makes the daemon reload its files.
 	refusedInterval = 5 * time.Second
 	// updateTimeout bounds one update of the daemon.
 	updateTimeout = 30 * time.Second
@@ -64,6 +64,7 @@ type Keeper struct {
 	// users holds the applications' accounts as last received from a manager, in the format of
 	// usersFile. It is nil until a manager has sent them.
 	users  []byte
+	hashed hashCache
 	client *kv.Client
 	// The field applied is the digest of the configuration that the daemon last accepted. The field
 	// usersKnown is true if the daemon has loaded the accounts in k.users. Both are reset when the
@@ -79,7 +80,7 @@ type Keeper struct {
 
 // NewKeeper returns a keeper for a daemon.
 func NewKeeper(config *Config) *Keeper {
-	k := &Keeper{lock: make(chan struct{}, 1)}
+	k := &Keeper{lock: make(chan struct{}, 1), hashed: hashCache{}}
 	k.config.Store(config)
 	return k
 }
@@ -304,7 +305,7 @@ func (k *Keeper) refresh(ctx context.Context) error {
 	if err := k.connect(ctx); err != nil {
 		return err
 	}
-	err := k.config.Load().write(ctx, k.users)
+	err := k.config.Load().write(ctx, k.users, k.hashed)
 	if err == nil {
 		err = k.send(ctx, "the privileges", mcbp.Packet{Opcode: opRefreshRBAC})
 	}
