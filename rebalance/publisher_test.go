@@ -378,6 +378,24 @@ func TestTheLastMapOfARebalanceIsSentAfterADelay(t *testing.T) {
 	})
 }
 
+func TestARebalanceWithNothingToMoveDoesNotPause(t *testing.T) {
+	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
+		balance := func() (moves int) {
+			run, err := fc.cluster.Rebalance(t.Context(), Request{})
+			require.NoError(t, err)
+			report, err := run.Wait(t.Context())
+			require.NoError(t, err)
+			require.Equal(t, Complete, report.Outcome, "%v", report.Err)
+			return report.MovesPlanned
+		}
+		balance()
+		require.NoError(t, after(t.Context(), 2*publish.AttemptLimit), "the publisher sends a map twice")
+		began := time.Now()
+		require.Zero(t, balance())
+		assert.Zero(t, time.Since(began), "in virtual time")
+	})
+}
+
 // A node that is down is retried at a fixed interval, however many changes it has missed.
 func TestRetriesDoNotMultiplyWithMissedChanges(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {

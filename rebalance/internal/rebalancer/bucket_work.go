@@ -46,6 +46,8 @@ type bucketWork struct {
 	servers []string
 	// keepsActives means that only replicas may move.
 	keepsActives bool
+	// found is the bucket as it was before any node joined it.
+	found store.BucketDoc
 	// former is the target map that an earlier rebalance has left in the store, if any.
 	former vbmap.Map
 	// early caches a target map that [bucketWork.narrowReservation] has computed before the
@@ -185,25 +187,23 @@ func (w *bucketWork) join(ctx context.Context) error {
 	if err := w.checkPlan(ctx); err != nil {
 		return err
 	}
-	joining, err := w.joining(ctx)
-	if err != nil {
+	if w.found, err = w.Buckets.Get(ctx, w.name); err != nil {
 		return err
 	}
-	return w.Janitor.Join(ctx, w.name, joining, w.order.readmits())
+	return w.Janitor.Join(ctx, w.name, w.joining(w.found), w.order.readmits())
 }
 
 // joining returns the nodes that must be in the bucket's server list, so that the janitor sees
 // their vbucket copies. They include all nodes that should hold the bucket afterwards.
-func (w *bucketWork) joining(ctx context.Context) ([]string, error) {
+func (w *bucketWork) joining(doc store.BucketDoc) []string {
 	names := settings.NamesOf(w.kept)
-	doc, err := w.Buckets.Get(ctx, w.name)
 	isLost := func(chain vbmap.Chain) bool { return chain.Active() == vbmap.Undefined }
 	// A node that was added back may still have a copy of a lost vbucket. Add every active member
 	// to the server list, so that such a copy is found, and the vbucket isn't recreated empty.
 	if w.order.Kind == Rebalance && slices.ContainsFunc(doc.Map, isLost) {
 		names = lists.Union(names, lists.Exclude(settings.NamesOf(w.Members.Active()), doc.Servers...))
 	}
-	return names, err
+	return names
 }
 
 // narrowReservation lets the janitor delete the old vbucket copies that the rebalance won't reuse.
@@ -395,7 +395,7 @@ func (w *bucketWork) finish(ctx context.Context) error {
 	}
 	w.Janitor.ReleaseSnapshots(ctx, doc) // the janitor will no longer check the nodes that leave
 	w.publish(ctx)                       // the last map that the leaving nodes get
-	if !timing.Sleep(ctx, LastMapPause) {
+	if !w.changesNothing(doc, leaving) && !timing.Sleep(ctx, LastMapPause) {
 		return context.Cause(ctx)
 	}
 	if _, err := w.Buckets.UpdateClaimed(ctx, w.name, w.token.Epoch, func(d *store.BucketDoc) error {
@@ -411,6 +411,13 @@ func (w *bucketWork) finish(ctx context.Context) error {
 		}
 	}
 	return nil
+}
+
+// changesNothing reports whether a rebalance has found the bucket balanced, and leaves its chains
+// and servers as they were. It then makes no difference which of its maps a client keeps.
+func (w *bucketWork) changesNothing(now store.BucketDoc, leaving []string) bool {
+	return w.order.Kind.Balances() && len(w.plans)+len(w.aborted)+len(leaving) == 0 &&
+		slices.Equal(now.Servers, w.found.Servers) && slices.EqualFunc(now.Map, w.found.Map, vbmap.Chain.Equal)
 }
 
 // dropAborted removes the aborted moves from the plans.
