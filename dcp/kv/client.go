@@ -328,7 +328,7 @@ func (c *Client) begin(ctx context.Context, requests []mcbp.Packet, multi bool) 
 	for i := range requests {
 		size += requests[i].Len()
 	}
-	frames := make([]byte, 0, size)
+	frames := sendBuffer(size)
 	for i := range requests {
 		request := requests[i]
 		request.Opaque = mcbp.OpaqueFromUint32(call.first + uint32(i))
@@ -568,6 +568,7 @@ func (c *Client) write(timeout time.Duration) error {
 				}
 				c.transferred.Add(uint64(len(chunk)))
 			}
+			releaseSendBuffer(request)
 			select {
 			case request = <-c.send:
 			default:

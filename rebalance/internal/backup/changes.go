@@ -25,6 +25,8 @@ const (
 	// reader needs.
 	window     = 1 << 20
 	bufferSize = 64 << 10
+	// maxDecoded is how many bytes of a vbucket's changes a reader keeps between its two passes.
+	maxDecoded = 4 << 20
 )
 
 // changeWriter saves DCP streams to compressed files. It can be reused, but only for one file at a
@@ -149,13 +151,14 @@ type changeReader struct {
 	// The fields file and frame are the file and the DCP frame that are currently being read.
 	file  locatedFile
 	frame mcbp.Frame
+	// decoded has the frames of a small vbucket, one after the other.
+	decoded []byte
 }
 
 // finalVersions yields the last change of each key in a vbucket's files. A change is only valid
 // until the next iteration. All files are verified before the first change is yielded.
 func (r *changeReader) finalVersions(files []locatedFile, yield func(change) error) error {
-	replay := func(each func(mcbp.Frame) error) error { return r.replay(files, each) }
-	return finalVersions(replay, changesIn(files), keysInMemory, func(f mcbp.Frame) error {
+	return finalVersions(r.replayer(files), changesIn(files), keysInMemory, func(f mcbp.Frame) error {
 		c, err := parseChange(f)
 		if err != nil {
 			return err
@@ -165,6 +168,44 @@ func (r *changeReader) finalVersions(files []locatedFile, yield func(change) err
 		}
 		return yield(c)
 	})
+}
+
+// replayer returns a function that calls [changeReader.replay] for the given files. If their changes
+// are small, it only decodes them the first time, which is the larger part of a restore's work.
+func (r *changeReader) replayer(files []locatedFile) func(each func(mcbp.Frame) error) error {
+	isKept := false
+	return func(each func(mcbp.Frame) error) error {
+		if isKept {
+			return r.replayDecoded(files, each)
+		}
+		size := 0
+		r.decoded = r.decoded[:0]
+		err := r.replay(files, func(f mcbp.Frame) error {
+			if size += len(f); size <= maxDecoded {
+				r.decoded = append(r.decoded, f...)
+			}
+			return each(f)
+		})
+		isKept = err == nil && size <= maxDecoded
+		return err
+	}
+}
+
+func (r *changeReader) replayDecoded(files []locatedFile, each func(mcbp.Frame) error) error {
+	rest := r.decoded
+	for _, r.file = range files {
+		for range r.file.Changes {
+			size, err := mcbp.FrameLen(rest, maxDecoded)
+			if err == nil {
+				err = each(rest[:size:size])
+			}
+			if err != nil {
+				return err
+			}
+			rest = rest[size:]
+		}
+	}
+	return nil
 }
 
 // replay passes every change in the files to the callback, in order. It never passes on more

@@ -157,9 +157,9 @@ func (r *restoration) writeAll(ctx context.Context, progress Progress) (done Res
 func (r *restoration) writeDocuments(ctx context.Context, progress Progress, task string) error {
 	var all []writeConnections
 	err := inParallel(ctx, progress, task, r.source.vbuckets, func() func(context.Context, sourceVBucket) error {
-		reader, nodes := new(changeReader), writeConnections{}
-		all = append(all, nodes)
-		return func(ctx context.Context, v sourceVBucket) error { return r.restore(ctx, reader, nodes, v.files) }
+		worker := &restoreWorker{nodes: writeConnections{}}
+		all = append(all, worker.nodes)
+		return func(ctx context.Context, v sourceVBucket) error { return r.restore(ctx, worker, v.files) }
 	})
 	for _, nodes := range all {
 		nodes.close()
@@ -219,24 +219,42 @@ type restoration struct {
 	receipts map[uint16]*receipt
 }
 
+// restoreWorker is what a goroutine of a restore keeps from one vbucket to the next.
+type restoreWorker struct {
+	reader changeReader
+	nodes  writeConnections
+	// batch has the writes that are yet to be sent, and data has their keys and values. Every batch
+	// reuses this memory, because fresh pages would cost more than all the copying.
+	batch []*write
+	data  []byte
+}
+
+// add adds a write to the batch. It copies the write's value, and its key with the given collection
+// in front.
+func (w *restoreWorker) add(next *write, collection uint32) {
+	start := len(w.data)
+	w.data = append(mcbp.AppendCollectionID(w.data, collection), next.key...)
+	middle := len(w.data)
+	w.data = append(w.data, next.value...)
+	next.key, next.value = slices.Clip(w.data[start:middle]), slices.Clip(w.data[middle:])
+	w.batch = append(w.batch, next)
+}
+
 // restore writes the documents from one vbucket of the backup to the bucket. Each key is hashed
 // anew, so the documents may end up in any of the bucket's vbuckets.
-func (r *restoration) restore(ctx context.Context, reader *changeReader, nodes writeConnections, files []locatedFile) error {
-	batch := make([]*write, 0, batchWrites)
-	size := 0
+func (r *restoration) restore(ctx context.Context, w *restoreWorker, files []locatedFile) error {
 	now := time.Now()
 	flush := func() error {
-		err := r.bucket.throttle(ctx, size)
+		err := r.bucket.throttle(ctx, len(w.data))
 		if err == nil {
-			err = r.send(ctx, nodes, batch)
+			err = r.send(ctx, w.nodes, w.batch)
 		}
-		clear(batch)
-		batch = batch[:0]
-		size = 0
+		clear(w.batch)
+		w.batch, w.data = w.batch[:0], w.data[:0]
 		now = time.Now()
 		return err
 	}
-	err := reader.finalVersions(files, func(c change) error {
+	err := w.reader.finalVersions(files, func(c change) error {
 		c = r.policy.adjust(c, now)
 		vb := r.vbucketOf(c)
 		step, result := r.firstStep(c, vb, now)
@@ -247,16 +265,13 @@ func (r *restoration) restore(ctx context.Context, reader *changeReader, nodes w
 			r.count(c, result)
 			return context.Cause(ctx)
 		}
-		w := &write{change: c, step: step, vb: vb, lww: r.lww}
-		w.key, w.value = append(mcbp.AppendCollectionID(make([]byte, 0, 5+len(c.key)), r.collections[c.collection].id),
-			c.key...), bytes.Clone(c.value)
-		batch, size = append(batch, w), size+len(w.key)+len(w.value)
-		if len(batch) < batchWrites && size < batchBytes {
+		w.add(&write{change: c, step: step, vb: vb, lww: r.lww}, r.collections[c.collection].id)
+		if len(w.batch) < batchWrites && len(w.data) < batchBytes {
 			return nil
 		}
 		return flush()
 	})
-	if err != nil || len(batch) == 0 {
+	if err != nil || len(w.batch) == 0 {
 		return err
 	}
 	return flush()
@@ -348,7 +363,7 @@ func (r *restoration) note(w *write, result outcome, err error) error {
 	if err != nil {
 		return fmt.Errorf("document %q: %w", key, err)
 	}
-	r.tooBig.Store(&key)
+	r.tooBig.Store(new(bytes.Clone(key)))
 	return nil
 }
 
