@@ -11,11 +11,11 @@
 //   - testdata/settings has a store with settings that only commands can make.
 //   - testdata/agents is a session whose manager and agents may be of different releases.
 //
-// Files named after a release were recorded at that release, and the others, except the last item
-// above, at 0.1. Configuration keys, the folder of init, the records of gaps and the layout in etcd
-// are recorded beside their packages. Do not adapt a recording to a change: if it fails, programs
-// and clusters in use would fail too. The only exception is the correction of a wrong result; say
-// so in the commit.
+// The sessions give the answers of release 1.3, and each archive was recorded at the release that
+// introduced its format. Configuration keys, the folder of init, the records of gaps and the layout
+// in etcd are recorded beside their packages. Do not adapt a recording to a change: if it fails,
+// programs and clusters in use would fail too. The only exception is the correction of a wrong
+// result; say so in the commit.
 //
 // # Recording
 //

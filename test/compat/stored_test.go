@@ -317,7 +317,7 @@ func TestOldStoreKeepsBucketSettings(t *testing.T) {
 	require.NoError(t, cluster.Close(t.Context()))
 }
 
-// The archive has the store of the session 0.3.
+// The archive has a store of release 0.3, in which commands have changed the settings.
 func TestAutoFailoverSettingsAreKept(t *testing.T) {
 	t.Parallel()
 	kept, err := store.OpenFile(filepath.Join(unpack(t, "testdata/settings/0.3.tar.gz"), "store.db"))
