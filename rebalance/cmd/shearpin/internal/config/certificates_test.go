@@ -119,7 +119,6 @@ func TestCheckRefusesTheFilesThatAnEngineCannotParse(t *testing.T) {
 		"a key":                      {appending(string(leaf.KeyPEM())), none},
 		"an empty line at the start": {replacing("-----\n", "-----\n\n"), none},
 		"an empty line at the end":   {replacing("-----END", "\n-----END"), all},
-		"only carriage returns":      {replacing("\n", "\r"), all},
 		"UTF-16": {func(text string) string {
 			return "\xff\xfe" + string(bytes.Join(bytes.Split([]byte(text), nil), []byte{0})) + "\x00"
 		}, all},

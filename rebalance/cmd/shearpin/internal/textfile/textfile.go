@@ -1,6 +1,6 @@
-// Package textfile reads text files as editors, shells and spreadsheets save them: UTF-8 or UTF-16,
-// with or without a byte-order mark. Other encodings cannot be distinguished reliably, so they are
-// refused rather than misread.
+// Package textfile reads text files as editors, shells and spreadsheets save them: UTF-8 with or
+// without a byte-order mark, or UTF-16 with one. Other encodings cannot be distinguished reliably,
+// so they are refused rather than misread.
 package textfile
 
 import (
@@ -43,12 +43,12 @@ func Read(path string, limit int64) ([]byte, error) {
 
 // Decode converts data to UTF-8 without a byte-order mark. Its errors are [*Error].
 func Decode(data []byte) ([]byte, error) {
-	text, _, err := transform.Bytes(unicode.BOMOverride(guessEncoding(data)), data)
+	text, _, err := transform.Bytes(unicode.BOMOverride(transform.Nop), data)
 	if err != nil {
 		return nil, &Error{Line: 1, Column: 1, Why: "is neither UTF-8 nor UTF-16: " + err.Error()}
 	}
 	if at := bytes.IndexByte(text, 0); at >= 0 {
-		return nil, errorAt(text, at, "a zero byte: is this a text file?")
+		return nil, errorAt(text, at, "a zero byte: save the file as UTF-8 text")
 	}
 	for at := 0; at < len(text); {
 		r, size := utf8.DecodeRune(text[at:])
@@ -56,9 +56,6 @@ func Decode(data []byte) ([]byte, error) {
 			return nil, errorAt(text, at, fmt.Sprintf("byte 0x%02x is not UTF-8: save the file as UTF-8", text[at]))
 		}
 		at += size
-	}
-	if !bytes.Contains(text, []byte("\n")) { // old programs end lines with a carriage return alone
-		text = bytes.ReplaceAll(text, []byte("\r"), []byte("\n"))
 	}
 	return text, nil
 }
@@ -82,18 +79,6 @@ func ParseJSON(text []byte, v any) error {
 		return errorAt(text, int(kind.Offset), fmt.Sprintf("%s is %s, not %s", cmp.Or(kind.Field, "this"), kind.Value, kind.Type))
 	}
 	return err
-}
-
-// guessEncoding guesses the encoding of a text without a byte-order mark. Our files start with an
-// ASCII character, so a zero byte next to it means UTF-16.
-func guessEncoding(data []byte) transform.Transformer {
-	switch {
-	case len(data) >= 2 && data[0] == 0 && data[1] != 0:
-		return unicode.UTF16(unicode.BigEndian, unicode.IgnoreBOM).NewDecoder()
-	case len(data) >= 2 && data[0] != 0 && data[1] == 0:
-		return unicode.UTF16(unicode.LittleEndian, unicode.IgnoreBOM).NewDecoder()
-	}
-	return transform.Nop
 }
 
 func errorAt(text []byte, at int, why string) *Error {

@@ -3,7 +3,6 @@ package textfile_test
 import (
 	"os"
 	"path/filepath"
-	"strings"
 	"testing"
 	"unicode/utf16"
 
@@ -33,9 +32,6 @@ func TestAllEncodingsDecodeToTheSameText(t *testing.T) {
 		"UTF-8 with a byte-order mark":    "\ufeff" + text,
 		"UTF-16LE with a byte-order mark": inUTF16("\ufeff"+text, false),
 		"UTF-16BE with a byte-order mark": inUTF16("\ufeff"+text, true),
-		"UTF-16LE":                        inUTF16(text, false),
-		"UTF-16BE":                        inUTF16(text, true),
-		"CR":                              strings.ReplaceAll(text, "\n", "\r"),
 	} {
 		decoded, err := textfile.Decode([]byte(saved))
 		if assert.NoError(t, err, name) {
@@ -49,9 +45,10 @@ func TestAllEncodingsDecodeToTheSameText(t *testing.T) {
 
 func TestInvalidTextIsRefusedWithItsPosition(t *testing.T) {
 	for saved, want := range map[string]string{
-		"a: b\nžä: Caf\xe9\n": "line 2, character 8: byte 0xe9 is not UTF-8: save the file as UTF-8",
-		"a\x81":               "line 1, character 2: byte 0x81 is not UTF-8: save the file as UTF-8",
-		"abc\n\x00":           "line 2, character 1: a zero byte: is this a text file?",
+		"a: b\nžä: Caf\xe9\n":  "line 2, character 8: byte 0xe9 is not UTF-8: save the file as UTF-8",
+		"a\x81":                "line 1, character 2: byte 0x81 is not UTF-8: save the file as UTF-8",
+		"abc\n\x00":            "line 2, character 1: a zero byte: save the file as UTF-8 text",
+		inUTF16("a: b", false): "line 1, character 2: a zero byte: save the file as UTF-8 text",
 	} {
 		_, err := textfile.Decode([]byte(saved))
 		var at *textfile.Error
