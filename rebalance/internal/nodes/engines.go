@@ -22,6 +22,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/publish"
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
 	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
+	"github.com/shearpin/shearpin/rebalance/internal/util/timing"
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
@@ -385,7 +386,7 @@ func (e *Engines) TakeOverAgents(ctx context.Context, nodes []string) {
 func (e *Engines) takeOverAgent(ctx context.Context, name string) {
 	ctx, cancel := context.WithTimeout(ctx, IdentifyTimeout)
 	defer cancel()
-	for again := true; again; again = pause(ctx, takeOverInterval) {
+	for again := true; again; again = timing.Sleep(ctx, takeOverInterval) {
 		taken, isTaken := errors.AsType[*cluster.NodeTakenError](e.verify(ctx, name))
 		if _, remote := e.members.AgentOf(name); !remote || !isTaken || taken.Cluster != "" {
 			return

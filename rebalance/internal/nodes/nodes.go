@@ -159,13 +159,3 @@ func New(o Options, unguarded enginecmd.Send) *Nodes {
 
 // bucketOn is a bucket on one node.
 type bucketOn struct{ bucket, node string }
-
-// pause waits for d. It returns false if ctx ends first.
-func pause(ctx context.Context, d time.Duration) bool {
-	select {
-	case <-time.After(d):
-		return true
-	case <-ctx.Done():
-		return false
-	}
-}

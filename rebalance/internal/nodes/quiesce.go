@@ -7,6 +7,7 @@ import (
 
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
+	"github.com/shearpin/shearpin/rebalance/internal/util/timing"
 	"github.com/shearpin/shearpin/rebalance/internal/vbstream"
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
@@ -66,7 +67,7 @@ func (d *Demoter) await(ctx context.Context, bucket, node string, enough Enough)
 		if err != nil || enough(ctx, copies) {
 			return err
 		}
-		if !pause(ctx, quiesceInterval) {
+		if !timing.Sleep(ctx, quiesceInterval) {
 			return ctx.Err()
 		}
 	}

@@ -19,6 +19,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 	"github.com/shearpin/shearpin/rebalance/internal/publish"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/transport"
+	"github.com/shearpin/shearpin/rebalance/internal/util/timing"
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
@@ -78,7 +79,7 @@ func (r *Retirer) MarkTried(agent catalog.FormerAgent) {
 // retry periodically tries to dismiss each [catalog.FormerAgent] and to demote each
 // [catalog.FormerEngine], until ctx ends.
 func (r *Retirer) retry(ctx context.Context) {
-	for pause(ctx, retireInterval) {
+	for timing.Sleep(ctx, retireInterval) {
 		doc := r.members.Latest()
 		r.try(ctx, doc.FormerAgents, doc.FormerEngines)
 	}

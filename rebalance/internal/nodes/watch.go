@@ -18,6 +18,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 	"github.com/shearpin/shearpin/rebalance/internal/publish"
 	"github.com/shearpin/shearpin/rebalance/internal/stall"
+	"github.com/shearpin/shearpin/rebalance/internal/util/timing"
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
@@ -211,7 +212,7 @@ func (w *nodeWatch) run(ctx context.Context) {
 			}
 			away = true
 			w.staleness.handleDisconnect(w.bucketOn)
-			pause(ctx, watchInterval)
+			timing.Sleep(ctx, watchInterval)
 			continue
 		}
 		w.warmups.forget(w.bucketOn)

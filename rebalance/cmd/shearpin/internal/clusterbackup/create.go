@@ -22,6 +22,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/users"
 	"github.com/shearpin/shearpin/rebalance/internal/util/atomicfile"
 	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
+	"github.com/shearpin/shearpin/rebalance/internal/util/timing"
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
@@ -117,10 +118,8 @@ func (j *Job) create(ctx context.Context, s *settings, name, folder string, when
 	var watcher sync.WaitGroup
 	watcher.Go(func() {
 		for {
-			select {
-			case <-watched.Done():
+			if !timing.Sleep(watched, watchInterval) {
 				return
-			case <-time.After(watchInterval):
 			}
 			if deleted(watched) {
 				cancel()
