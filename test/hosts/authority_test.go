@@ -295,7 +295,7 @@ func (c *busyCluster) expire() {
 		require.NoError(c.t, err)
 		require.NoError(c.t, os.WriteFile(path+".pem", pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: signed}), 0o600))
 	}
-	assert.Contains(c.t, c.run("shearpin init --renew > renew.sh; sh renew.sh"), "Replace the CAs")
+	assert.Contains(c.t, c.run("shearpin machines renew --script > renew.sh; sh renew.sh"), "Replace the CAs")
 	c.eventually(func(t *assert.CollectT) { assert.True(t, time.Now().After(end)) })
 }
 

@@ -132,13 +132,13 @@ func TestAReplacementNeverRisksTheQuorum(t *testing.T) {
 	assert.Contains(t, output, "would risk etcd's quorum")
 
 	c.hosts[2].cut()
-	output, err = c.try("shearpin init --retire n1 --host n3=10.0.0.4 > replace.sh; sh replace.sh")
+	output, err = c.try("shearpin machines replace n1 n3=10.0.0.4 --script > replace.sh; sh replace.sh")
 	require.Error(t, err)
 	assert.Contains(t, output, "10.0.0.3 is down, and can't be skipped")
 	assert.Empty(t, c.hosts[3].run("ls -A /etc/shearpin"))
 
 	c.then("the dead one is retired too", func() {
-		assert.Contains(c.t, c.run("shearpin init --retire n2 > replace.sh; sh replace.sh"), "10.0.0.3 is down, and was skipped")
+		assert.Contains(c.t, c.run("shearpin machines retire n2 --script > replace.sh; sh replace.sh"), "10.0.0.3 is down, and was skipped")
 		c.awaitStatus("Add a third manager")
 	})
 	c.then("the next machine gets the third manager", func() { c.run("shearpin init --host n4=10.0.0.2 > add.sh; sh add.sh") })
@@ -155,7 +155,7 @@ func TestScriptsSkipAMachineThatIsDown(t *testing.T) {
 		assert.Contains(c.t, c.run("shearpin init --host n3=10.0.0.4 > add.sh; sh add.sh"), "10.0.0.1 is down, and was skipped")
 	})
 	c.then("the certificates are renewed", func() {
-		assert.Contains(c.t, c.run("shearpin init --renew > renew.sh; sh renew.sh"), "10.0.0.1 is down, and was skipped")
+		assert.Contains(c.t, c.run("shearpin machines renew --script > renew.sh; sh renew.sh"), "10.0.0.1 is down, and was skipped")
 		assert.Equal(c.t, c.read("cluster/n3/agent.pem"), c.hosts[3].run("cat /etc/shearpin/agent.pem"))
 	})
 }
@@ -196,8 +196,8 @@ func (c *busyCluster) works() {
 	c.awaitWrite()
 }
 
-func (c *busyCluster) runInterrupted(flags string) {
-	c.then(flags, func() { c.interrupt("shearpin init "+flags, c.works) })
+func (c *busyCluster) runInterrupted(change string) {
+	c.then(change, func() { c.interrupt("shearpin machines "+change+" --script", c.works) })
 }
 
 // newInterrupted is newBusy with a first script that is interrupted at every step.
@@ -214,19 +214,19 @@ func newInterrupted(t *testing.T, hosts int, third string) *busyCluster {
 func TestReplacementsAreInterruptedAtEveryStep(t *testing.T) {
 	c := newInterrupted(t, 3, "--host n2=10.0.0.3")
 	c.spare()
-	c.runInterrupted("--retire n0 --host n3=10.0.0.4")
-	c.runInterrupted("--retire n1 --host n1=10.0.0.2")
+	c.runInterrupted("replace n0 n3=10.0.0.4")
+	c.runInterrupted("replace n1 n1=10.0.0.2")
 	c.hosts[2].cut()
-	c.runInterrupted("--retire n2 --host n4=10.0.0.1")
+	c.runInterrupted("replace n2 n4=10.0.0.1")
 	c.requireThreeManagers("10.0.0.1", "10.0.0.2", "10.0.0.4")
 }
 
 func TestTheOtherScriptsAreInterruptedAtEveryStep(t *testing.T) {
 	c := newInterrupted(t, 4, "")
-	c.runInterrupted("--retire n0 --host n2=10.0.0.3")
-	c.runInterrupted("--managers 3 --host n3=10.0.0.4")
-	c.runInterrupted("--host n4=10.0.0.1")
-	c.runInterrupted("--renew")
-	c.runInterrupted("--retire n4")
+	c.runInterrupted("replace n0 n2=10.0.0.3")
+	c.runInterrupted("add n3=10.0.0.4 --managers 3")
+	c.runInterrupted("add n4=10.0.0.1")
+	c.runInterrupted("renew")
+	c.runInterrupted("retire n4")
 	c.requireThreeManagers("10.0.0.2", "10.0.0.3", "10.0.0.4")
 }

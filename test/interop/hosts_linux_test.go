@@ -397,7 +397,7 @@ func (h *hosts) replacement(t *testing.T) {
 		return conn.(*tls.Conn).ConnectionState().PeerCertificates[0].SerialNumber.String()
 	}
 	before := serial()
-	h.run("init", "--renew")
+	h.run("machines", "renew", "--script")
 	h.eventually("the engine has its new certificate", func() error {
 		if serial() == before {
 			return errors.New("it has the old one")

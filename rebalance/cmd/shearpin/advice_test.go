@@ -506,7 +506,7 @@ var stories = map[string]func(t *testing.T){
 		withFakes := "export MACHINES=$PWD/machines PATH=" + advice.Word(fakes) + ":$PATH; "
 		c.require(withFakes + "sh start.sh && touch machines/db1.example.com.down machines/db2.example.com.down && cp -r cluster before")
 		way := advice.MajorityLost("n1", "n2")
-		c.reads(c.awaitOutput("shearpin init --retire n1,n2", "quorum"), way)
+		c.reads(c.awaitOutput("shearpin machines retire n1 n2 --script", "quorum"), way)
 		c.awaitOutput(withFakes+way.Command, "the forecast", "you confirm that these machines are off", "nothing has changed")
 		c.require("diff -r before cluster")
 	},
@@ -805,7 +805,7 @@ var stories = map[string]func(t *testing.T){
 			assert.FileExists(t, "packaging/systemd/"+unit+".service")
 		}
 		c.awaitOutput(strings.Replace(advice.MachineLost("n1").Command, "NAME=ADDRESS", "n3=db3.example.com --script", 1), "Give n3 a vote")
-		c.awaitOutput("shearpin init --retire n3 > retire.sh", "only 2 of 3 managers are left")
+		c.awaitOutput("shearpin machines retire n3 --script > retire.sh", "only 2 of 3 managers are left")
 		c.require(`grep -o 'echo [A-Z2-7]* > [^;]*finished' retire.sh | sh`) // as if it had run
 		c.awaitOutput(strings.Replace(advice.TooFewManagers().Command, "NAME=ADDRESS", "n4=db4.example.com --script", 1), "Give n4 a vote")
 	},

@@ -34,7 +34,6 @@ type initCommand struct {
 
 	bucketFlags
 	hostFlags `group:"For a whole cluster of real engines"`
-	legacyFlags
 
 	nodes []rebalance.Node
 }
@@ -49,9 +48,6 @@ const defaultBucket = "default"
 const tokenFile = "admin.token"
 
 func (c *initCommand) validate() error {
-	if c.replaces() || len(c.Without) > 0 {
-		return c.validateReplacement()
-	}
 	for _, text := range c.Node {
 		node, err := parseNode("--node", text)
 		if err != nil {
@@ -76,10 +72,6 @@ func (c *initCommand) validate() error {
 }
 
 func (c *initCommand) run(s streams) int {
-	if c.replaces() {
-		change := keyChange{planFlags: c.script(), step: cmp.Or(c.ReplaceCA, stepSecrets), without: c.Without}
-		return change.run(s)
-	}
 	if c.wholeCluster() {
 		return c.runOnHosts(s)
 	}

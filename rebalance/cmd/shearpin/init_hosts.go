@@ -20,16 +20,6 @@ type hostFlags struct {
 	change hostChange
 }
 
-// legacyFlags are hidden flags of "shearpin init" that are kept for compatibility. Each does the
-// same as a "shearpin machines" subcommand with --script.
-type legacyFlags struct {
-	Retire         []string `hidden:"" help:"See machines retire and machines replace."`
-	Renew          bool     `hidden:"" help:"See machines renew."`
-	ReplaceCA      string   `hidden:"" name:"replace-ca" help:"See machines replace-ca."`
-	Without        []string `hidden:"" help:"See machines replace-ca."`
-	ReplaceSecrets bool     `hidden:"" help:"See machines replace-secrets."`
-}
-
 // script translates the flags of "shearpin init" into those of "shearpin machines". It always sets
 // --script, because init prints its steps as a script instead of running them.
 func (f *hostFlags) script() planFlags {
@@ -37,7 +27,7 @@ func (f *hostFlags) script() planFlags {
 }
 
 func (c *initCommand) wholeCluster() bool {
-	return len(c.Host)+len(c.Retire)+len(c.Addresses) > 0 || c.Renew || c.Managers != 0
+	return len(c.Host)+len(c.Addresses) > 0 || c.Managers != 0
 }
 
 func (c *initCommand) validateHosts() error {
@@ -51,10 +41,8 @@ func (c *initCommand) validateHosts() error {
 	case len(c.Node)+len(c.Agent) > 0 || c.System || c.Config != defaultConfig:
 		return errors.New("--node, --agent, --system and --config are for a single file, " +
 			"and cannot be combined with the flags for a whole cluster")
-	case c.Renew && len(c.Retire) > 0:
-		return errors.New("--retire cannot be combined with --renew")
 	}
-	c.change = hostChange{planFlags: c.script(), retire: c.Retire, renew: c.Renew, managers: c.Managers, daemon: c.Daemon}
+	c.change = hostChange{planFlags: c.script(), managers: c.Managers, daemon: c.Daemon}
 	return cmp.Or(c.change.parse("--host", c.Host, c.Addresses), c.change.validate())
 }
 
@@ -81,10 +69,10 @@ func (c *initCommand) readOrNew() (*layout.Cluster, error) {
 	hosts := c.change.hosts
 	renew := c.change.renew
 	known, err := layout.Read(dir)
-	// These requests only make sense for an existing cluster: renewing certificates, retiring
-	// hosts, or giving no hosts at all. If cluster.json is missing, the user may have moved the
-	// cluster's private files away, so check for that and report it.
-	if err == nil && known == nil && (renew || len(c.Retire) > 0 || len(hosts) == 0) {
+	// These requests only make sense for an existing cluster: new addresses for its hosts, or
+	// giving no hosts at all. If cluster.json is missing, the user may have moved the cluster's
+	// private files away, so check for that and report it.
+	if err == nil && known == nil && (renew || len(hosts) == 0) {
 		err = new(layout.Cluster).CheckIntact(dir)
 	}
 	switch {
@@ -92,8 +80,8 @@ func (c *initCommand) readOrNew() (*layout.Cluster, error) {
 		return nil, err
 	case known == nil && renew:
 		return nil, fmt.Errorf("cannot renew certificates: %s contains no cluster", dir)
-	case known == nil && (len(c.Retire) > 0 || len(hosts) == 0):
-		return nil, fmt.Errorf("%s contains no cluster; a new one needs --host, and has nothing to retire", dir)
+	case known == nil && len(hosts) == 0:
+		return nil, fmt.Errorf("%s contains no cluster; a new one needs --host", dir)
 	case known == nil:
 		managers := 1
 		if len(hosts) >= 3 {
@@ -117,22 +105,4 @@ func (c *initCommand) repeatsBucketOf(known *layout.Cluster) bool {
 	given := c.settings()
 	given.Replicas = cmp.Or(given.Replicas, known.BucketSettings.Replicas)
 	return given.YAML(len(known.Hosts)) == known.BucketSettings.YAML(len(known.Hosts))
-}
-
-func (c *initCommand) replaces() bool { return c.ReplaceCA != "" || c.ReplaceSecrets }
-
-func (c *initCommand) validateReplacement() error {
-	others := len(c.Node)+len(c.Agent) > 0 || c.System || c.Config != defaultConfig ||
-		c.Bucket != defaultBucket || c.wholeCluster() || c.Daemon != ""
-	switch err := checkWithout(c.ReplaceCA, c.Without); {
-	case c.ReplaceCA != "" && c.ReplaceCA != stepTrust && c.ReplaceCA != stepSwitch && c.ReplaceCA != stepDrop:
-		return badFlag("--replace-ca", c.ReplaceCA, "must be trust, switch or drop")
-	case err != nil:
-		return err
-	case others, c.bucketFlags != (bucketFlags{}), c.ReplaceCA != "" && c.ReplaceSecrets:
-		return errors.New("--replace-ca and --replace-secrets cannot be combined with each other, " +
-			"or with flags other than --folder and --ssh-user")
-	}
-	flags := c.script()
-	return flags.validate()
 }

@@ -86,7 +86,7 @@ func (c *hostChange) alter(cluster *layout.Cluster) (changes bool, err error) {
 	changes, err = cluster.Alter(c.Folder, c.retire, c.hosts, c.managers)
 	switch {
 	case err == nil && changes && c.renew:
-		return false, errors.New("--renew cannot be combined with a change of the managers")
+		return false, errors.New("--addresses for an existing machine cannot be combined with a change of the managers")
 	case err == nil && !changes && !c.renew && len(c.hosts) == 0:
 		return false, fmt.Errorf("nothing to do: --managers is already %d", cluster.Managers)
 	}

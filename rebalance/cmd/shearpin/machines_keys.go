@@ -28,17 +28,11 @@ const (
 )
 
 func (c *keyChange) run(s streams) int {
-	if err := checkWithout(c.step, c.without); err != nil {
+	if len(c.without) > 0 && c.step != stepTrust && c.step != stepSwitch {
+		err := errors.New("--without is only for the steps trust and switch; the others need all machines, so retire one that is gone")
 		return fail(err, exitUsage, s)
 	}
 	return c.withLock(s, func() int { return c.replace(s) })
-}
-
-func checkWithout(step string, without []string) error {
-	if len(without) > 0 && step != stepTrust && step != stepSwitch {
-		return errors.New("--without is only for the steps trust and switch; the others need all machines, so retire one that is gone")
-	}
-	return nil
 }
 
 // replace carries out the requested step of replacing the certificate authorities or the secrets.
