@@ -118,7 +118,9 @@ func TestAnUnknownRouteSuggestsAnUpgrade(t *testing.T) {
 	} {
 		want.Code = client.CodeNotFound
 		api := answering(t, func(w http.ResponseWriter, _ *http.Request) {
-			answer(w, http.StatusNotFound, client.Refusal{Error: &client.Problem{Code: want.Code, Text: text, Field: want.Field, Value: want.Value}})
+			sent := want
+			sent.Text = text
+			answer(w, http.StatusNotFound, client.Refusal{Error: &sent})
 		})
 		var problem *client.Problem
 		require.ErrorAs(t, api.Do(t.Context(), http.MethodGet, "/a%20b?c=d", nil, nil), &problem)

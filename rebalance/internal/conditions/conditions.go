@@ -213,7 +213,8 @@ func unhealthyCopies(s cluster.Status, b cluster.BucketStatus) (unmet []cluster.
 			n, printable.Count(b.Replicas, "replica"), printable.Count(b.Replicas+1, "active node"), nodes)
 	}
 	if n := b.Map.NotDurable; n > 0 {
-		add(cluster.ProblemNotDurable, "", n, ": %s cannot accept %s, because too few copies are up", printable.Count(n, "vbucket"), DurableWrites(b))
+		add(cluster.ProblemNotDurable, "", n, ": %s cannot accept %s, because too few copies are up",
+			printable.Count(n, "vbucket"), DurableWrites(b))
 	}
 	for _, node := range slices.Sorted(maps.Keys(b.Map.AwaitingDisk)) {
 		n := b.Map.AwaitingDisk[node]
@@ -221,7 +222,8 @@ func unhealthyCopies(s cluster.Status, b cluster.BucketStatus) (unmet []cluster.
 			printable.Count(n, "vbucket"), DurableWrites(b), node)
 	}
 	if n := b.Map.OutOfSync; n > 0 {
-		add(cluster.ProblemOutOfSync, "", n, ": %s with a replica that is not in sync; a failover may be refused", printable.Count(n, "vbucket"))
+		add(cluster.ProblemOutOfSync, "", n, ": %s with a replica that is not in sync; a failover may be refused",
+			printable.Count(n, "vbucket"))
 	}
 	if c := b.Comparison; c != nil && len(c.Unreadable) > 0 {
 		var holders []string

@@ -181,7 +181,8 @@ func recordFailover(h *catalog.Healing, p plan, seen []cluster.IncidentStep, f *
 		return
 	}
 	h.AddStep(i, f.At,
-		fmt.Sprintf("%s. The count is now %d, and the limit is %s", text, h.Count, printable.Count(f.Settings.MaxNodes, "automatic failover")))
+		fmt.Sprintf("%s. The count is now %d, and the limit is %s", text, h.Count,
+			printable.Count(f.Settings.MaxNodes, "automatic failover")))
 	for _, name := range lists.Intersect(nodes, h.Leaving.Nodes) {
 		if len(catalog.InChains(named(f.Buckets, p.waiting.names()), []string{name})) > 0 {
 			continue // the node has to return before its removal can be finished
@@ -222,10 +223,12 @@ func outcome(r *cluster.FailoverReport, isHandover bool) string {
 			"Non-durable writes that %s accepted in the last 5 s before the outage, or during it, may be missing", advice.And(r.Nodes)))
 	}
 	if notDurable > 0 {
-		sentences = append(sentences, "Until there are replicas again, "+printable.Count(notDurable, "vbucket")+" cannot accept durable writes")
+		sentences = append(sentences,
+			"Until there are replicas again, "+printable.Count(notDurable, "vbucket")+" cannot accept durable writes")
 	}
 	if r.Err != nil {
-		sentences = append(sentences, fmt.Sprintf("The failover is incomplete, with %s still to do: %v", printable.Count(left, "vbucket"), r.Err))
+		sentences = append(sentences,
+			fmt.Sprintf("The failover is incomplete, with %s still to do: %v", printable.Count(left, "vbucket"), r.Err))
 	}
 	return strings.Join(sentences, ". ")
 }
