@@ -15,6 +15,9 @@
 // an epoch has claimed a bucket, writes with a lower epoch are refused, so that an abandoned
 // operation can't undo the work of a later one.
 //
+// [NewBuckets] first migrates the records of earlier releases. The history of the store's format
+// is in migrations.go.
+//
 // # Older copies of a store
 //
 // A store may be replaced with an older copy of itself while its cluster carries on. That copy is

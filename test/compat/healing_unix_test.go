@@ -62,8 +62,7 @@ func TestNeighbouringReleasesTakeOverAnyHealing(t *testing.T) {
 	}
 }
 
-// A manager of the other release brings back a node that has handed over. Agents and managers of
-// release 0.8 only delay a stop.
+// A manager of the other release brings back a node that has handed over.
 func TestNeighbouringReleasesEndAHandover(t *testing.T) {
 	t.Parallel()
 	s := newSelfHealing(t, `{name: orders, vbuckets: 16}`)
@@ -78,13 +77,6 @@ func TestNeighbouringReleasesEndAHandover(t *testing.T) {
 	require.NoError(t, err)
 	defer agent.Close(context.Background())
 	require.True(t, s.succeeds("shearpin auto-failover --after 1m --hand-over"))
-	if otherRelease() == "0.8" {
-		require.ErrorContains(t, agent.HandOver(t.Context()), "older than 0.9: n0, n2")
-		for _, i := range []int{0, 2} {
-			s.end(fmt.Sprint("a", i), "TERM")
-			s.startAgent("shearpin", i, s.known[fmt.Sprint("$a", i)])
-		}
-	}
 	require.True(t, s.succeeds("shearpin wait --healthy"))
 	require.NoError(t, agent.HandOver(t.Context()))
 	s.end("n1", "TERM")
@@ -100,9 +92,6 @@ func TestNeighbouringReleasesEndAHandover(t *testing.T) {
 		_, err := c.Get(t.Context(), key)
 		return err
 	})
-	if otherRelease() == "0.8" {
-		assert.ErrorContains(t, agent.HandOver(t.Context()), "no manager has answered")
-	}
 }
 
 // A graceful failover swaps roles in batches, and without a second chain if there are two copies.

@@ -182,7 +182,7 @@ func (w *waiter) await(ctx context.Context) error {
 				return fmt.Errorf("no answer has arrived for %v, probably because the agent can't write it: %w", maxSilence, errDiskFull)
 			}
 			return fmt.Errorf("no manager has answered for %v: there is no leader, the agent or the engine is down, "+
-				"the node is not a member, or the leader or the agent is older than 0.9%s", maxSilence,
+				"or the node is not a member%s", maxSilence,
 				w.wayOut("If the engine is stopped, there is nothing to hand over: reboot while the other machines are up. "+
 					"Otherwise ask again once the status shows a leader and this node's agent"))
 		}
