@@ -9,7 +9,7 @@ type VerifyRequest struct {
 	// VBuckets are the vbuckets to compare; nil means all.
 	VBuckets []uint16
 	// Documents extends the comparison to every document's key, seqno, CAS, flags and expiry. This
-	// makes the nodes read all copies, two vbuckets at a time. Values that are cached in memory
+	// makes the nodes read all copies, four vbuckets at a time. Values that are cached in memory
 	// aren't read from disk, so damage to them on disk goes unnoticed.
 	Documents bool
 	// Values compares the values of the documents too. For that, the nodes have to send all values.

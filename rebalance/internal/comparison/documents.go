@@ -24,7 +24,7 @@ import (
 )
 
 // documentsAtOnce limits how many document-by-document comparisons of vbuckets run at a time.
-const documentsAtOnce = 2
+const documentsAtOnce = 4
 
 // MaxTTLs returns the maximum document lifetimes that are set for a bucket and its collections.
 func (c *Comparer) MaxTTLs(ctx context.Context, doc store.BucketDoc) (limits maxttl.Limits, err error) {

@@ -16,7 +16,6 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/health"
 	"github.com/shearpin/shearpin/rebalance/internal/stall"
 	"github.com/shearpin/shearpin/rebalance/internal/util/hoststat"
-	"github.com/shearpin/shearpin/rebalance/internal/verify"
 )
 
 // ReadStats asks for a group of statistics.
@@ -129,33 +128,28 @@ func (c ReadCopy) Do(ctx context.Context, at Engine) (vbCopy Copy, err error) {
 	return vbCopy, err
 }
 
-// ReadPosition asks for a copy's high seqno, purge seqno and UUID. The copy must be in a state in
-// which it can be streamed, so it must not be dead.
+// ReadPosition asks for a copy's high seqno and UUID. The copy must be in a state in which it can
+// be streamed, so it must not be dead.
 type ReadPosition struct {
 	VB uint16 `json:"vb"`
 }
 
-// Position is the answer to [ReadPosition]: the copy's high seqno, and the highest seqno of a
-// purged tombstone.
+// Position is the answer to [ReadPosition].
 type Position struct {
-	High   uint64 `json:"high"`
+	High uint64 `json:"high"`
+	// Purged is part of the protocol, but no manager reads it, so it isn't worth a query.
 	Purged uint64 `json:"purged,omitempty"`
 	// UUID is the newest entry of the copy's failover log.
 	UUID uint64 `json:"uuid,omitempty"`
 }
 
 // Do implements [Command].
-func (c ReadPosition) Do(ctx context.Context, at Engine) (position Position, err error) {
+func (c ReadPosition) Do(ctx context.Context, at Engine) (Position, error) {
 	seqnos, err := at.VBucketSeqno(ctx, c.VB)
 	if err != nil {
-		return position, err
+		return Position{}, err
 	}
-	position.High, position.UUID = seqnos.High, seqnos.UUID
-	return position, at.Stats(ctx, fmt.Sprintf("vbucket-seqno %d", c.VB), func(key, value string) {
-		if seqno, ok := verify.PurgeSeqno(c.VB, key, value); ok {
-			position.Purged = seqno
-		}
-	})
+	return Position{High: seqnos.High, UUID: seqnos.UUID}, nil
 }
 
 // ReadFiles asks for the sizes of a bucket's vbucket files. The answer is empty unless the bucket

@@ -1,7 +1,6 @@
 package verify
 
 import (
-	"fmt"
 	"hash/crc64"
 	"iter"
 
@@ -46,15 +45,4 @@ func documentIn(f mcbp.Frame) (d Document, found bool, err error) {
 		return d, true, err
 	}
 	return d, false, nil
-}
-
-// PurgeSeqno parses one key and value from the engine's reply to the stats request "vbucket-seqno".
-// If the key is the vbucket's purge_seqno, it returns the value: the highest seqno of any tombstone
-// that has been purged.
-func PurgeSeqno(vb uint16, key, value string) (seqno uint64, found bool) {
-	if key != fmt.Sprintf("vb_%d:purge_seqno", vb) {
-		return 0, false
-	}
-	_, err := fmt.Sscan(value, &seqno)
-	return seqno, err == nil
 }
