@@ -19,7 +19,8 @@ import (
 	"github.com/shearpin/shearpin/test/seeds"
 )
 
-var mistakes = flag.Int("mistakes", 0, "make this many of the deliberate mistakes in testdata, chosen by the seed, and see that they are found")
+var mistakes = flag.Int("mistakes", 0,
+	"make this many of the deliberate mistakes in testdata, chosen by the seed, and see that they are found")
 
 // An exploration that finds nothing may just be unable to detect bugs. Each file in
 // testdata is a mistake that somebody could make, or has made: a sentence about it, the

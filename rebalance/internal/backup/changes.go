@@ -170,8 +170,8 @@ func (r *changeReader) finalVersions(files []locatedFile, yield func(change) err
 	})
 }
 
-// replayer returns a function that calls [changeReader.replay] for the given files. If their changes
-// are small, it only decodes them the first time, which is the larger part of a restore's work.
+// replayer returns a function that calls [changeReader.replay] for the given files. It keeps small
+// changes from the first call, because decoding them is the larger part of a restore's work.
 func (r *changeReader) replayer(files []locatedFile) func(each func(mcbp.Frame) error) error {
 	isKept := false
 	return func(each func(mcbp.Frame) error) error {
