@@ -197,11 +197,14 @@ func (k *Keeper) admitsClients(ctx context.Context, bucket string) (admits bool,
 			admits = admits || (key == "ep_degraded_mode" && (value == "false" || value == "0"))
 		})
 	}
-	switch {
-	case errors.Is(err, mcbp.StatusConfigOnly):
-	case errors.Is(err, mcbp.StatusKeyNotFound), errors.Is(err, mcbp.StatusTemporaryFailure): // it is being loaded or deleted
-	case err != nil:
+	if err != nil && !isUnready(err) {
 		return false, err
 	}
 	return admits, k.client.SelectBucket(ctx, noBucket)
+}
+
+// isUnready reports whether an error means that a bucket is config-only, or is being loaded or
+// deleted.
+func isUnready(err error) bool {
+	return errors.Is(err, mcbp.StatusConfigOnly) || errors.Is(err, mcbp.StatusKeyNotFound) || errors.Is(err, mcbp.StatusTemporaryFailure)
 }

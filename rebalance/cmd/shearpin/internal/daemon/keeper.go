@@ -72,7 +72,9 @@ type Keeper struct {
 	applied    [sha256.Size]byte
 	usersKnown bool
 	// unapplied is the warning about settings that the daemon has accepted but doesn't use, or "".
-	unapplied string
+	// mustReadBack means that the daemon has reloaded its settings since that was last found out.
+	unapplied    string
+	mustReadBack bool
 	// The gate field caches the list of buckets that applications may not use yet. It is reset to
 	// nil after a reconnect or a change to the list, and is then read again from privilegesFile.
 	gate *gate
@@ -155,10 +157,9 @@ func (k *Keeper) Run(ctx context.Context, log *slog.Logger) {
 			if updated {
 				log.Info("daemon_updated")
 			}
-			if updated && k.unapplied != "" {
-				log.Warn("daemon_needs_restart", "reason", k.unapplied)
+			if err = errors.Join(err, k.openBuckets(ctx)); err == nil {
+				err = k.readBack(ctx, log)
 			}
-			err = errors.Join(err, k.openBuckets(ctx))
 			if k.client != nil {
 				lost, interval, unapplied = k.client.Done(), keepInterval, k.unapplied
 			}
@@ -242,6 +243,7 @@ func (k *Keeper) disconnect() {
 	k.client = nil
 	k.applied = [sha256.Size]byte{}
 	k.usersKnown = false
+	k.unapplied, k.mustReadBack = "", false
 	k.gate = nil
 }
 
@@ -316,24 +318,43 @@ func (k *Keeper) refresh(ctx context.Context) error {
 	return err
 }
 
-// readBack sets k.unapplied from the connection limits that the daemon uses. The daemon has no
-// statistics for its other settings.
-func (k *Keeper) readBack(ctx context.Context) error {
-	stats := object{}
-	if err := k.client.Stats(ctx, "", func(key, value string) { stats[key] = value }); err != nil {
+// readBack sets k.unapplied from the connection limits that the daemon uses, if that is due. The
+// daemon has no statistics for its other settings. It only reports these to a connection that has
+// selected a bucket, so readBack stays due until a bucket answers.
+func (k *Keeper) readBack(ctx context.Context, log *slog.Logger) error {
+	if !k.mustReadBack {
+		return nil
+	}
+	buckets, err := k.client.Buckets(ctx)
+	for _, bucket := range buckets {
+		stats := object{}
+		if err = k.client.SelectBucket(ctx, bucket); err == nil {
+			err = k.client.Stats(ctx, "", func(key, value string) { stats[key] = value })
+		}
+		if err == nil {
+			k.mustReadBack, k.unapplied = false, k.config.Load().unappliedLimits(stats)
+			if k.unapplied != "" {
+				log.Warn("daemon_needs_restart", "reason", k.unapplied)
+			}
+		}
+		if isUnready(err) {
+			err = nil
+		}
+		if err = cmp.Or(err, k.client.SelectBucket(ctx, noBucket)); err != nil || !k.mustReadBack {
+			break
+		}
+	}
+	if err != nil {
 		return fmt.Errorf("reading the engine's settings back: %w", err)
 	}
-	k.unapplied = k.config.Load().unappliedLimits(stats)
 	return nil
 }
 
-// reloadSettings makes the daemon read its settings, and checks that it uses them. The daemon does
-// not say which setting it refuses, so after a refusal each one is checked separately.
+// reloadSettings makes the daemon read its settings. The daemon does not say which setting it
+// refuses, so after a refusal each one is checked separately.
 func (k *Keeper) reloadSettings(ctx context.Context) error {
 	refusal := k.send(ctx, "the settings", mcbp.Packet{Opcode: opConfigReload})
-	if refusal == nil {
-		return k.readBack(ctx)
-	}
+	k.mustReadBack = refusal == nil
 	if !errors.As(refusal, new(mcbp.Status)) {
 		return refusal
 	}
