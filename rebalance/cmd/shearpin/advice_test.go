@@ -459,9 +459,8 @@ var stories = map[string]func(t *testing.T){
 	},
 	"a rolling restart was interrupted": func(t *testing.T) {
 		c := newFaultyCluster(t, 3, 3, 1)
-		c.require("shearpin machines hand-over n1")
+		c.require("shearpin machines record-restart --unfinished --reboot --node n1; shearpin machines hand-over n1")
 		assert.NotContains(t, c.awaitOutput("shearpin status", "has taken n1 out"), advice.FailedOver("n1").Command)
-		c.require("shearpin machines record-restart --unfinished --reboot")
 		require.NoError(t, c.nodes[1].Stop())
 		text := c.awaitOutput("shearpin status", "down")
 		assert.Contains(t, text, advice.UnfinishedRestart("n1").Text+":  shearpin machines restart --reboot\n")
