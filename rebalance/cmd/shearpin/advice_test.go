@@ -247,7 +247,7 @@ var stories = map[string]func(t *testing.T){
 		c.awaitOutput("shearpin status", "Make room")
 		text := withDiskAdvice(syscall.ENOSPC, "n1").Error()
 		c.follow(text, advice.FullDiskHandover("n1"))
-		c.reads(text, advice.FullDiskReboot()) // test/hosts follows these two
+		c.reads(text, advice.FullDiskReboot())
 		c.reads(text, advice.FullDiskReturn("n1"))
 		c.requireDocuments()
 	},

@@ -157,14 +157,19 @@ func warnOfClientProblems(manager managerFlags, s streams) {
 
 // unusedSafeguards returns a note for each of these features that is turned off:
 //   - handovers, which move a node's actives away before its engine stops
+//   - the failover of nodes with bad disks
 //   - the background comparison of replicas with their actives
 //
-// "shearpin init" turns both on for a new cluster, but an upgrade leaves them off.
+// "shearpin init" turns them all on for a new cluster, but an upgrade leaves them off.
 func unusedSafeguards(s rebalance.Status) (notes []string) {
 	const where = " in each manager's cluster.yaml, and reload them."
 	if auto := s.AutoFailover; auto == nil || auto.HandOver == nil || !*auto.HandOver {
 		notes = append(notes, "Handovers are off, so a reboot takes the machine's vbuckets offline. To turn them on, "+
 			"set hand_over: true, with mode: on and an add_back_after, under auto_failover"+where)
+	}
+	if auto := s.AutoFailover; auto == nil || auto.DiskPeriod <= 0 {
+		notes = append(notes, "A node whose disk goes bad isn't failed over. To change that, "+
+			"set disk_period: 2m, with mode: on, under auto_failover"+where)
 	}
 	if slices.ContainsFunc(s.Buckets, func(b rebalance.BucketStatus) bool { return b.Replicas > 0 && b.Comparison == nil }) {
 		notes = append(notes, "The background comparison is off, so copies that differ go unnoticed. To turn it on, "+

@@ -140,8 +140,9 @@ func TestARestartGoesOnIfTheManagerIsTooOldToRecordIt(t *testing.T) {
 
 func TestAnUpgradeNamesTheSafeguardsThatAreOff(t *testing.T) {
 	s := rebalance.Status{Buckets: []rebalance.BucketStatus{{Replicas: 1}, {Replicas: 0}}, AutoFailover: &rebalance.AutoFailover{}}
-	assert.Regexp(t, "hand_over: true.*verify_interval: 168h", unusedSafeguards(s))
+	assert.Regexp(t, "hand_over: true.*disk_period: 2m.*verify_interval: 168h", unusedSafeguards(s))
 	s.AutoFailover.HandOver, s.Buckets[0].Comparison = new(true), &rebalance.Comparison{}
+	s.AutoFailover.DiskPeriod = 120
 	assert.Empty(t, unusedSafeguards(s))
 }
 
