@@ -111,7 +111,7 @@ func TestMistakes(t *testing.T) {
 	for i, m := range all {
 		t.Run(m.name, func(t *testing.T) {
 			if m.search != inSyncRules && !strings.HasPrefix(m.search, betweenSteps) && !strings.HasPrefix(m.search, "./") {
-				require.True(t, strings.Contains(referee(t), strconv.Quote(m.finds)), "the exploration has no invariant %q", m.finds)
+				require.Positive(t, strings.Count(referee(t), strconv.Quote(m.finds)), "the exploration has no invariant %q", m.finds)
 			}
 			require.NotEmpty(t, m.about)
 			changed := m.apply(t)
