@@ -1,7 +1,6 @@
 package main
 
 import (
-	"io"
 	"net/http"
 	"strings"
 	"testing"
@@ -114,28 +113,11 @@ func TestAFullCacheDoesNotBlockAnUpgrade(t *testing.T) {
 	require.Equal(t, exitComplete, wait.wait(t), wait.err.String())
 }
 
-func TestARestartIsRecordedWithoutItsNodeIfTheManagerIsTooOldForThat(t *testing.T) {
-	var bodies []string
-	dir := folderFor(t, func(w http.ResponseWriter, r *http.Request) {
-		body, _ := io.ReadAll(r.Body)
-		if r.Method == http.MethodPut {
-			bodies = append(bodies, string(body))
-		}
-		if strings.Contains(string(body), "node") {
-			web.Answer(w, http.StatusBadRequest, client.Refusal{Error: &client.Problem{Code: client.CodeBadRequest}})
-		}
+func TestARestartStopsIfTheManagerCannotRecordIt(t *testing.T) {
+	dir := folderFor(t, func(w http.ResponseWriter, _ *http.Request) {
+		web.Answer(w, http.StatusInternalServerError, client.Refusal{Error: &client.Problem{Code: client.CodeFailed, Text: "refused"}})
 	})
-	require.Equal(t, exitComplete, start("", "machines", "record-restart", "--unfinished", "--node", "n0", "--config", dir).wait(t))
-	assert.Equal(t, []string{`{"unfinished":true,"node":"n0"}`, `{"unfinished":true}`}, bodies)
-}
-
-func TestARestartGoesOnIfTheManagerIsTooOldToRecordIt(t *testing.T) {
-	for code, exit := range map[string]int{client.CodeNotFound: exitComplete, client.CodeFailed: exitFailed} {
-		dir := folderFor(t, func(w http.ResponseWriter, _ *http.Request) {
-			web.Answer(w, http.StatusNotFound, client.Refusal{Error: &client.Problem{Code: code, Text: "refused"}})
-		})
-		assert.Equal(t, exit, start("", "machines", "record-restart", "--unfinished", "--config", dir).wait(t), code)
-	}
+	assert.Equal(t, exitFailed, start("", "machines", "record-restart", "--unfinished", "--config", dir).wait(t))
 }
 
 func TestAnUpgradeNamesTheSafeguardsThatAreOff(t *testing.T) {

@@ -255,7 +255,7 @@ func TestIfExistsDoesNotTakeAWrongURLForAMissingObject(t *testing.T) {
 	manager := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set("Content-Type", "application/json")
 		w.WriteHeader(http.StatusNotFound)
-		problem := &client.Problem{Code: client.CodeNotFound, Text: "there is no " + r.Method + " " + r.URL.Path}
+		problem := &client.Problem{Code: client.CodeNotFound, Text: "there is no " + r.Method + " " + r.URL.Path, Field: "path"}
 		assert.NoError(t, json.NewEncoder(w).Encode(client.Refusal{Error: problem}))
 	}))
 	defer manager.Close()
