@@ -14,7 +14,7 @@ import (
 // moves the node's actives away. The failover follows as for any node that is down.
 
 const (
-	// evacuationTimeout is how long a failover waits for a [diskStep] that moves no active.
+	// evacuationTimeout is how long a failover waits for an [evacuation] that makes no progress.
 	evacuationTimeout = 30 * time.Second
 	// nearlyFull is the share of a disk that may be free while the disk counts as about to fill up.
 	nearlyFull = 0.05
@@ -74,41 +74,40 @@ func (d *decision) offerDiskHandover() {
 	}
 }
 
-// evacuating returns the value for [facts].Evacuating.
-func (m *memory) evacuating() []string {
-	if s := m.running[diskStep]; s != nil {
-		return s.nodes
-	}
-	return nil
-}
-
-// evacuation follows the progress of a running [diskStep].
+// evacuation follows a node with a bad disk while its vbuckets may be moving away. That is the work
+// of a [diskStep], or of an operator's rebalance, as when the machine is being replaced.
 type evacuation struct {
 	node string
-	// actives is how many actives the node has left, and progressed is when that number last
-	// changed.
-	actives    int
+	// load is the number of the node's copies, in which its actives count twice. progressed is when
+	// that number last fell.
+	load       int
 	progressed time.Time
 }
 
 func (e *evacuation) observe(f *facts) {
-	if len(f.Evacuating) == 0 {
+	bad := lists.Exclude(f.names(node.servesWithBadDisk), f.FailedOver...)
+	if len(bad) == 0 || (f.Run == "" && !f.Evacuates) {
 		*e = evacuation{}
 		return
 	}
-	name, actives := f.Evacuating[0], 0
+	name, load := bad[0], 0
 	for _, doc := range f.Buckets {
-		actives += len(activesOn(doc, name))
+		load += len(activesOn(doc, name))
+		for _, chain := range doc.Map {
+			if chain.Contains(name) {
+				load++
+			}
+		}
 	}
-	if name != e.node || actives != e.actives {
-		*e = evacuation{name, actives, f.At}
+	if name != e.node || load < e.load {
+		*e = evacuation{name, load, f.At}
 	}
 }
 
-// delaysUntil returns the time until which the node's failover waits for its actives to move. That
+// delaysUntil returns the time until which the node's failover waits for its vbuckets to move. That
 // is the zero time if there is nothing to wait for.
-func (e *evacuation) delaysUntil(n node) time.Time {
-	if n.Name != e.node || !n.servesWithBadDisk() {
+func (e *evacuation) delaysUntil(name string) time.Time {
+	if name != e.node {
 		return time.Time{}
 	}
 	return e.progressed.Add(evacuationTimeout)

@@ -8,6 +8,7 @@ import (
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/health"
+	"github.com/shearpin/shearpin/rebalance/internal/rebalancer"
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
@@ -37,19 +38,21 @@ func TestOnlyTroubleOnMostDisksPreventsAFailover(t *testing.T) {
 	assert.NoError(t, f.sharedDiskTrouble(bad), "its vbuckets are offline, so a failover helps")
 }
 
-func TestAFailoverOnlyWaitsForActivesThatKeepMoving(t *testing.T) {
+func TestAFailoverOnlyWaitsForVBucketsThatKeepMoving(t *testing.T) {
 	f := withFreeSpace(0, 50)
-	f.Evacuating, f.Buckets = []string{"a"}, []store.BucketDoc{{Map: vbmap.Map{{"a", "b"}, {"a", "b"}}}}
+	f.Evacuates, f.Buckets = true, []store.BucketDoc{{Map: vbmap.Map{{"a", "b"}, {"a", "b"}}}}
 	var e evacuation
 	after := func(pause time.Duration) time.Time {
 		f.At = f.At.Add(pause)
 		e.observe(f)
-		return e.delaysUntil(f.Nodes[0])
+		return e.delaysUntil("a")
 	}
 	assert.Equal(t, origin.Add(evacuationTimeout), after(0))
 	assert.Equal(t, origin.Add(evacuationTimeout), after(10*time.Second))
 	f.Buckets[0].Map[0] = vbmap.Chain{"b", "a"}
 	assert.Equal(t, origin.Add(20*time.Second+evacuationTimeout), after(10*time.Second))
+	f.Evacuates, f.Run, f.Buckets[0].Map[0] = false, rebalancer.Reconciliation, vbmap.Chain{"b", "c"}
+	assert.Equal(t, origin.Add(30*time.Second+evacuationTimeout), after(10*time.Second), "another rebalance is emptying the node")
 	f.Nodes[0].State = cluster.NodeDown
 	assert.Zero(t, after(time.Second), "its engine no longer answers")
 }

@@ -59,7 +59,7 @@ type machine struct {
 	// is counted from zero.
 	cutOff bool
 	disks  disks
-	// evacuation lets the failover of a node with a bad disk wait while the node's actives move.
+	// evacuation lets the failover of a node with a bad disk wait while the node's vbuckets move.
 	evacuation evacuation
 
 	// checking means that a check is running. A check asks the remaining copies whether a failover
@@ -196,7 +196,7 @@ func (m *machine) deadline(name string) time.Time {
 	if m.last.Settings.AddBackAfter > 0 && isBackSoon {
 		after = max(after, restartTime)
 	}
-	return latest(m.since[name].Add(after), m.evacuation.delaysUntil(n))
+	return latest(m.since[name].Add(after), m.evacuation.delaysUntil(name))
 }
 
 func (m *machine) isOverdue(name string) bool { return !m.last.At.Before(m.deadline(name)) }

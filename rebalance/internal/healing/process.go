@@ -240,7 +240,7 @@ func (p *process) heal(c *actors.Context, f *facts) *decision {
 		for _, order := range p.probes.findWitnesses(f) {
 			c.Go(func(ctx context.Context) any { return probed{order.probe, p.probe(ctx, order.node, order.agents)} })
 		}
-		f.Evacuating = p.memory.evacuating()
+		f.Evacuates = p.memory.running[diskStep] != nil
 		if nodes := p.machine.observe(f); nodes != nil {
 			p.begin(c, f, nodes)
 		} else if awaited := p.machine.awaitedNodes(); len(awaited) > 0 {

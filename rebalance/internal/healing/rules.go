@@ -110,8 +110,8 @@ type facts struct {
 	// checked, or changes to the field Healing are still being written to the store. While it is
 	// set, the manager starts no step on its own.
 	Unsettled bool
-	// Evacuating names the node whose actives a [diskStep] is moving away, if there is one.
-	Evacuating []string
+	// Evacuates means that a [diskStep] has begun, even if its rebalance hasn't yet.
+	Evacuates bool
 	// HalfIsEnough means that half of the nodes count as a majority, because etcd elects the leader
 	// and so breaks the tie.
 	HalfIsEnough bool
