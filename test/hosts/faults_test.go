@@ -30,7 +30,6 @@ func TestTheTutorialClusterSurvivesFaults(t *testing.T) {
 	}{
 		{"a standby links to the leader", false, (*tutorial).standby},
 		{"SDKs describe the buckets", false, (*tutorial).buckets},
-		{"an agent and a manager hang", false, (*tutorial).hungServices},
 		{"an engine keeps exiting", false, (*tutorial).exitingEngine},
 		{"the engine's settings have mistakes", true, (*tutorial).settings},
 		{"an application uses up the connections", true, (*tutorial).connections},
@@ -158,17 +157,6 @@ func (h *host) configure(settings string) {
 	h.run(`cd /etc/shearpin; echo '` + settings + `' > settings.json
 		grep -q settings_file agent.yaml || sed -i 's/^daemon:/&\n  settings_file: settings.json/' agent.yaml
 		systemctl reload shearpin-agent`)
-}
-
-func (c *tutorial) hungServices() {
-	h := c.hosts[1]
-	h.run("systemctl kill --signal STOP shearpin shearpin-agent")
-	c.eventually(func(t *assert.CollectT) {
-		for _, unit := range []string{"shearpin", "shearpin-agent"} {
-			assert.Contains(t, h.run("journalctl --unit "+unit), "Watchdog timeout")
-		}
-	})
-	c.run("shearpin wait --managers")
 }
 
 func (c *tutorial) settings() {

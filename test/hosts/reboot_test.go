@@ -269,6 +269,19 @@ func TestAPatchingToolRebootsAllHostsInTurn(t *testing.T) {
 	a.judge(t, c.documents, 2)
 	unclear := a.count("durable", ambiguous)
 	assert.LessOrEqual(t, 500*unclear, unclear+a.count("durable", succeeded), "more than one durable write in 500 is ambiguous")
+	c.step("the watchdogs end a hang", func(*deployment) { c.hangServices(c.hosts[1]) })
+}
+
+// hangServices freezes a host's manager and agent, and waits until systemd has restarted them.
+func (c *busyCluster) hangServices(h *host) {
+	h.run("systemctl kill --signal STOP shearpin shearpin-agent")
+	c.eventually(func(t *assert.CollectT) {
+		for _, unit := range []string{"shearpin", "shearpin-agent"} {
+			assert.Contains(t, h.run("journalctl --unit "+unit), "Watchdog timeout")
+		}
+	})
+	c.run("shearpin wait --healthy --managers")
+	c.write(c.documents)
 }
 
 func TestPatchingStopsUntilAHostThatStaysOffIsReplaced(t *testing.T) {
@@ -311,9 +324,8 @@ func TestPatchingStopsUntilAHostThatStaysOffIsReplaced(t *testing.T) {
 // Each reboot also takes the small disk away, so the node returns with older files.
 func TestARebootWithAFullDiskFailsNoRequest(t *testing.T) {
 	c := newIdleFrom(t, tutorialInit(t))
-	for i, line := range []string{"reboot", patchingLine} {
-		c.step(line, func(*deployment) { c.rebootWithFullDisk(c.hosts[i+1], line) })
-	}
+	c.step("by an operator", func(*deployment) { c.rebootWithFullDisk(c.hosts[1], "reboot") })
+	c.step("by a patching tool", func(*deployment) { c.rebootWithFullDisk(c.hosts[2], patchingLine) })
 }
 
 func (c *busyCluster) rebootWithFullDisk(full *host, line string) {
