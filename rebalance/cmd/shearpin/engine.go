@@ -176,9 +176,14 @@ func (c *engineCommand) handOver(file *config.Agent, s streams) int {
 		return fail(withDiskAdvice(err, file.Node), exitFailed, s)
 	}
 	fmt.Fprintln(s.out, "the node has handed over, and its engine may stop")
-	if call.BySystemd && folder.CannotFlush() {
+	switch {
+	case !folder.CannotFlush():
+	case call.BySystemd:
 		fmt.Fprintln(s.out, "killing the engine, because it can't write to its disk and no bucket needs it any more")
 		return finish(daemon.Kill(string(folder), os.Getenv("MAINPID")), s)
+	default:
+		fmt.Fprintln(s.err, "warning: the engine can't write to its disk, so a clean stop would hang. "+
+			"The service shearpin-engine kills it instead. If you run the engine in another way, kill it yourself")
 	}
 	return exitComplete
 }
