@@ -24,6 +24,7 @@ var metrics = map[string]string{
 	"shearpin_actor_lingering":                      "",
 	"shearpin_actor_processes":                      "kind",
 	"shearpin_actor_restarts_total":                 "kind",
+	"shearpin_bucket_unpersisted_age_seconds":       "bucket,node",
 	"shearpin_failover_total":                       "outcome",
 	"shearpin_janitor_fixes_total":                  "kind",
 	"shearpin_janitor_held_vbuckets":                "bucket,reason",
