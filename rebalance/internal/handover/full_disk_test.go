@@ -106,7 +106,7 @@ func TestAHandoverNeedsNoRoomOnTheDisk(t *testing.T) {
 		agent.refuses.Store(true)
 		for _, kind := range []Kind{Permission, Certain} {
 			result := askAs(t.Context(), kind, caller)
-			require.NotZero(t, r.Mark().ID)
+			require.NotEmpty(t, r.Mark().ID)
 			require.Equal(t, kind, r.Mark().Kind)
 			require.NoError(t, r.Deliver(Answer{ID: r.Mark().ID, Kind: kind, Final: true, CannotFlush: kind == Certain}))
 			require.NoError(t, <-result)

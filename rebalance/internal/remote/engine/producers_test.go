@@ -103,7 +103,8 @@ func TestAnAbandonedReadingLeavesNoDocumentsToTheNext(t *testing.T) {
 		want := collected(t, access, Copy{Bucket: "orders", VB: 1, End: 2}, kept)
 		all, done, err := access.Documents(t.Context(), Copy{Bucket: "orders", End: 2}, kept)
 		require.NoError(t, err)
-		for range all {
+		for _, err := range all {
+			require.NoError(t, err)
 			break
 		}
 		done()
