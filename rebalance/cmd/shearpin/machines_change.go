@@ -140,7 +140,7 @@ func (c *hostChange) apply(cluster *layout.Cluster, s streams) int {
 	fmt.Fprintf(s.err, "The files are in %s. Keep that folder safe: it gives control of the cluster.\n", c.Folder)
 	fmt.Fprintf(s.err, "Prometheus's configuration is %s.\n", prometheus.Path(c.Folder))
 	if len(unmonitored) > 0 {
-		fmt.Fprintf(s.err, "These files don't let Prometheus in yet; docs/upgrading-0x.md says what to add: %s\n",
+		fmt.Fprintf(s.err, "These files don't let Prometheus in yet; docs/monitoring.md says what to add: %s\n",
 			strings.Join(unmonitored, ", "))
 	}
 	return c.execute(plan, s)
