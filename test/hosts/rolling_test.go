@@ -123,6 +123,15 @@ func TestTheLastReleaseIsRestartedAndUpgraded(t *testing.T) {
 	c.then("upgrade", func() { c.killAtEveryStep(runbooks(t)["Upgrade Shearpin"]) })
 	c.requireUpgraded()
 	c.run(`cmp cluster/_prometheus/alerts.yaml "$1/operator/usr/share/shearpin/alerts.yaml"`, lab)
+	c.then("roll back", func() {
+		c.run(`shearpin machines upgrade "$1/$2.deb" --yes`, lab, firstRelease[t.Name()])
+		for _, h := range c.hosts {
+			h.run(`dpkg-deb --extract release.deb old
+				for unit in shearpin shearpin-agent; do cmp old/usr/bin/shearpin /proc/$(systemctl show --value -p MainPID $unit)/exe; done
+				! journalctl --unit shearpin --unit shearpin-agent | grep "Watchdog timeout"`)
+		}
+		c.run("shearpin janitor; PATH=$PWD/release/usr/bin:$PATH shearpin wait --settled")
+	})
 	assert.Equal(t, engines, c.starts("shearpin-engine"))
 }
 
