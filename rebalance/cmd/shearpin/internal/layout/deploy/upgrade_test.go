@@ -14,7 +14,7 @@ import (
 func TestOnlyANeighbouringReleaseMayBeInstalled(t *testing.T) {
 	long.Only(t)
 	fakePrograms(t, map[string]string{
-		"shearpin": `echo "shearpin $OLD"`,
+		"shearpin": `[ "$OLD" != damaged ] || exit 126; echo "shearpin $OLD"`,
 		"packed":   `echo "shearpin $NEW, commit 0123456789ab of 2027-01-05"`,
 		"dpkg-deb": `case $1 in
 			--field) echo shearpin ;;
@@ -23,7 +23,7 @@ func TestOnlyANeighbouringReleaseMayBeInstalled(t *testing.T) {
 	for releases, refused := range map[[2]string]bool{
 		{"1.3", "1.4"}: false, {"1.4", "1.3"}: false, {"1.4", "1.4"}: false, {"1.9", "1.10"}: false, {"0.9", "1.0"}: false,
 		{"1.2", "1.4"}: true, {"1.4", "1.2"}: true, {"0.9", "1.1"}: true, {"1.4", "2.4"}: true,
-		{"devel", "1.4"}: true, {"1.4", "devel"}: true,
+		{"devel", "1.4"}: true, {"1.4", "devel"}: true, {"damaged", "1.4"}: false,
 	} {
 		t.Chdir(t.TempDir())
 		t.Setenv("OLD", releases[0])

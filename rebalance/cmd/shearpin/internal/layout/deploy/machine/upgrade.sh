@@ -28,6 +28,8 @@ may_follow() {
 # require_neighbour reads a release from standard input, and compares it with the installed one.
 require_neighbour() {
   new=$(cat)
+  # An installed program that is missing or crashes names no release, and only a package can repair it.
+  shearpin --version > /dev/null 2>&1 || [ $? -lt 126 ] || return 0
   old=$(release_of shearpin)
   if [ -n "$new" ] && [ -n "$old" ] && { may_follow "$old" "$new" || may_follow "$new" "$old"; }; then return; fi
   fail "This machine has release ${old:-0.7 or older}, and the package has ${new:-0.7 or older}. Install the releases in between first, one at a time."
