@@ -177,7 +177,7 @@ func (c *engineCommand) handOver(file *config.Agent, s streams) int {
 	}
 	fmt.Fprintln(s.out, "the node has handed over, and its engine may stop")
 	switch {
-	case !folder.CannotFlush():
+	case !folder.ShouldKill():
 	case call.BySystemd:
 		fmt.Fprintln(s.out, "killing the engine, because it can't write to its disk and no bucket needs it any more")
 		return finish(daemon.Kill(string(folder), os.Getenv("MAINPID")), s)

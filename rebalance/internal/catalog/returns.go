@@ -22,6 +22,9 @@ type PendingReturn struct {
 	// Planned means that the node was failed over because of a planned shutdown, rather than a
 	// failure.
 	Planned bool `json:"planned,omitempty"`
+	// Evacuated means that the node's actives had all moved away before its failover, as they do
+	// from a bad disk.
+	Evacuated bool `json:"evacuated,omitempty"`
 	// Released means that the failover no longer counts: see [Healing].Releasable.
 	Released bool `json:"released,omitempty"`
 	// The Without field lists the buckets that the node doesn't have to rejoin: those that it

@@ -43,9 +43,13 @@ func (f Folder) isFull() bool {
 
 func (*memory) isFull() bool { return false }
 
-// CannotFlush reports whether the engine would hang in a clean stop, because it can't write to its
-// disk. Call it after a successful [Call.Ask], whose answer has the leader's view of that disk.
-func (f Folder) CannotFlush() bool { return f.isFull() || get[delivery](f, AnswerFile).CannotFlush }
+// ShouldKill reports whether the engine would hang in a clean stop, because it can't write to its
+// disk, and may be killed without loss. Call it after a successful [Call.Ask], whose answer has the
+// leader's view.
+func (f Folder) ShouldKill() bool {
+	answer := get[delivery](f, AnswerFile)
+	return answer.IsExpendable && (answer.CannotFlush || f.isFull())
+}
 
 // writeTo opens a file for writing with further flags, and writes to it. The caller may be root, so
 // it follows no link out of the folder.

@@ -108,9 +108,9 @@ func TestAHandoverNeedsNoRoomOnTheDisk(t *testing.T) {
 			result := askAs(t.Context(), kind, caller)
 			require.NotEmpty(t, r.Mark().ID)
 			require.Equal(t, kind, r.Mark().Kind)
-			require.NoError(t, r.Deliver(Answer{ID: r.Mark().ID, Kind: kind, Final: true, CannotFlush: kind == Certain}))
+			require.NoError(t, r.Deliver(Answer{ID: r.Mark().ID, Kind: kind, Final: true, CannotFlush: true, IsExpendable: kind == Certain}))
 			require.NoError(t, <-result)
-			assert.Equal(t, kind == Certain, caller.CannotFlush())
+			assert.Equal(t, kind == Certain, caller.ShouldKill())
 		}
 	})
 }

@@ -47,6 +47,9 @@ type Answer struct {
 	// CannotFlush is only set in a final answer. It means that the engine is unable to write to its
 	// disk, and so would hang in a clean stop.
 	CannotFlush bool `json:"cannot_flush,omitempty"`
+	// IsExpendable is only set in a final answer. It means that the engine has no change that the
+	// other nodes lack.
+	IsExpendable bool `json:"expendable,omitempty"`
 	// Queued says what the handover is waiting for.
 	Queued string `json:"queued,omitempty"`
 	// Kind repeats the [Kind] of the request to stop, to confirm that the leader has understood it.

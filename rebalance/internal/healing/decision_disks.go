@@ -36,6 +36,13 @@ func (n node) cannotFlush() bool {
 	return n.DiskWasFull || n.Problem == cluster.NodeNotPersisting
 }
 
+// isExpendable reports whether a node that has left all its buckets has no change that the other
+// nodes lack. That is so if its actives were moved away. After any other failover, the engine may
+// have the only copy of its last writes in memory, and they can be saved if its disk recovers.
+func (f *facts) isExpendable(name string) bool {
+	return !slices.Contains(f.FailedOver, name) || f.Return(name).Planned || f.Return(name).Evacuated
+}
+
 func (n node) isNearlyFull() bool {
 	disk, _ := n.DiskSpace()
 	return float64(disk.Free) < nearlyFull*float64(disk.Size)

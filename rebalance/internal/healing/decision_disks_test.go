@@ -7,6 +7,7 @@ import (
 	"github.com/stretchr/testify/assert"
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/catalog"
 	"github.com/shearpin/shearpin/rebalance/internal/health"
 	"github.com/shearpin/shearpin/rebalance/internal/rebalancer"
 	"github.com/shearpin/shearpin/rebalance/store"
@@ -22,6 +23,20 @@ func withFreeSpace(percentages ...uint64) *facts {
 		f.Nodes = append(f.Nodes, n)
 	}
 	return f
+}
+
+func TestAFailedOverEngineIsOnlyExpendableIfItsActivesWereMoved(t *testing.T) {
+	f := &facts{Buckets: []store.BucketDoc{{Map: vbmap.Map{{"failed", "evacuated"}}}}}
+	f.Returns = []catalog.PendingReturn{
+		f.nextReturn("stopping", plan{isHandover: true}), f.nextReturn("evacuated", plan{}), f.nextReturn("failed", plan{}),
+	}
+	f.FailedOver, f.Buckets = []string{"stopping", "evacuated", "failed", "by an operator"}, nil
+	assert.True(t, f.isExpendable("stopping"))
+	assert.True(t, f.isExpendable("evacuated"))
+	assert.True(t, f.isExpendable("a new member"))
+	assert.False(t, f.isExpendable("failed"))
+	assert.False(t, f.isExpendable("by an operator"))
+	assert.False(t, f.nextReturn("failed", plan{}).Evacuated, "its failover is only being completed")
 }
 
 func TestOnlyTroubleOnMostDisksPreventsAFailover(t *testing.T) {

@@ -100,7 +100,10 @@ func (s *Service) answer(ctx context.Context, node string, a handover.Answer) er
 // outcome in the store. It only returns an error if the reply couldn't be delivered.
 func (s *Service) release(ctx context.Context, f *facts, r release) error {
 	log := s.Log.With("part", Name, "node", r.node.Name)
-	a := handover.Answer{ID: r.node.Machine.Stop.ID, Kind: r.node.Machine.Stop.Kind, Final: true, CannotFlush: r.node.cannotFlush()}
+	a := handover.Answer{
+		ID: r.node.Machine.Stop.ID, Kind: r.node.Machine.Stop.Kind, Final: true,
+		CannotFlush: r.node.cannotFlush(), IsExpendable: r.problem == nil && f.isExpendable(r.node.Name),
+	}
 	if r.problem != nil {
 		a.Problem = r.problem.Error()
 	}

@@ -152,6 +152,9 @@ func expectReturns(h *catalog.Healing, nodes []string, p plan, f *facts) {
 func (f *facts) nextReturn(name string, p plan) catalog.PendingReturn {
 	before := f.Return(name)
 	next := catalog.PendingReturn{Node: name, Since: f.At.UTC().Round(0), Earlier: before.Earlier, Planned: p.isHandover}
+	hasActives := slices.ContainsFunc(f.Buckets, func(doc store.BucketDoc) bool { return activesOn(doc, name) != nil })
+	// An earlier failover may have left changes on a node that has no actives now.
+	next.Evacuated = !hasActives && !f.Expects(name) && !slices.Contains(f.FailedOver, name)
 	for _, saved := range f.Saved {
 		if saved.Node == name {
 			next.Known = append(next.Known, saved.At)
