@@ -108,7 +108,8 @@ func TestAHandoverNeedsNoRoomOnTheDisk(t *testing.T) {
 			result := askAs(t.Context(), kind, caller)
 			require.NotEmpty(t, r.Mark().ID)
 			require.Equal(t, kind, r.Mark().Kind)
-			require.NoError(t, r.Deliver(Answer{ID: r.Mark().ID, Kind: kind, Final: true, CannotFlush: true, IsExpendable: kind == Certain}))
+			answer := Answer{ID: r.Mark().ID, Kind: kind, Final: true, CannotFlush: true, IsExpendable: kind == Certain}
+			require.NoError(t, r.Deliver(answer))
 			require.NoError(t, <-result)
 			assert.Equal(t, kind == Certain, caller.ShouldKill())
 		}
