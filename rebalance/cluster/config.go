@@ -85,7 +85,8 @@ type Config struct {
 	// agent, and the manager stops when it loses the lease.
 	Store store.Store
 	// DivergedFolder is where the manager backs up data before it deletes a diverged copy, that is,
-	// a copy of a vbucket with changes that no other copy has. If DivergedFolder is empty, the
+	// a copy of a vbucket with changes that no other copy has. The default is the folder "diverged"
+	// next to a store from [store.OpenFile]. With any other store there is no default, and the
 	// manager keeps such a copy until a caller consents to discarding it.
 	//
 	// It only applies to nodes without an agent. An agent saves its node's changes itself, next to
