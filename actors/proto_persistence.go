@@ -2,6 +2,7 @@ package actors
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"log/slog"
 	"reflect"
@@ -327,7 +328,8 @@ func (w *journalWriter) install(chains contextChains) {
 		if _, restarted := envelope.Message.(*actor.Started); restarted || !isLifecycleMessage(envelope.Message) {
 			w.crashed = false
 		}
-		w.whileClaimed(envelope, func() { w.follow(envelope.Message, func() { receive(c, envelope) }) })
+		handle := func() { w.guardSnapshots(func() { receive(c, envelope) }) }
+		w.whileClaimed(envelope, func() { w.follow(envelope.Message, handle) })
 	}
 	*chains.decorator = func(actor.Context) actor.Context {
 		c := guardContinuations(w, actor.Context.ReenterAfter)
@@ -360,9 +362,6 @@ func (w *journalWriter) whileClaimed(envelope *actor.MessageEnvelope, callback f
 			w.claim = nil
 		}
 	}()
-	if w.crashed {
-		defer w.suspendSnapshots()()
-	}
 	callback()
 	returned = true
 }
@@ -383,22 +382,36 @@ func isLifecycleMessage(message any) bool {
 	return false
 }
 
-// suspendSnapshots makes the actor's PersistSnapshot do nothing until resume is called. A snapshot
-// of state that a panic has left half changed would hide the journal's events for good.
-func (w *journalWriter) suspendSnapshots() (resume func()) {
-	mixin := mixinIn(reflect.ValueOf(w.Actor()))
-	if mixin == nil {
-		return func() {}
+// guardSnapshots calls handle. If the actor has crashed, handle ends at its first PersistSnapshot,
+// which stores nothing. A snapshot of state that a panic has left half changed would hide the
+// journal's events for good. And if PersistSnapshot returned, the actor might delete those events.
+func (w *journalWriter) guardSnapshots(handle func()) {
+	if !w.crashed {
+		handle()
+		return
 	}
-	provider, _ := providerOf(mixin) // preparePersistent has checked the field
-	original := *provider
-	*provider = withoutSnapshots{original}
-	return func() { *provider = original }
+	if mixin := mixinIn(reflect.ValueOf(w.Actor())); mixin != nil {
+		provider, _ := providerOf(mixin) // preparePersistent has checked the field
+		original := *provider
+		*provider = refusingSnapshots{original}
+		defer func() { *provider = original }()
+	}
+	defer func() {
+		if reason := recover(); reason == errSnapshotRefused { //nolint:errorlint // it is the value of our own panic
+			w.owner.sys.log.Warn("snapshot_refused", slog.Any("process", w.owner.adapter.process), slog.String("part", "process"),
+				slog.String("key", w.key), slog.String("advice", "the actor has crashed, so its callback ends at PersistSnapshot"))
+		} else if reason != nil {
+			panic(reason)
+		}
+	}()
+	handle()
 }
 
-type withoutSnapshots struct{ persistence.ProviderState }
+var errSnapshotRefused = errors.New("an actor that has crashed may not store a snapshot")
 
-func (withoutSnapshots) PersistSnapshot(string, int, proto.Message) {}
+type refusingSnapshots struct{ persistence.ProviderState }
+
+func (refusingSnapshots) PersistSnapshot(string, int, proto.Message) { panic(errSnapshotRefused) }
 
 // follow calls handle, which handles message. For the lifecycle messages Started, Stopping and
 // Stopped, it also records in w which stage the actor has reached.
@@ -465,6 +478,6 @@ func guardContinuations[Future any](w *journalWriter, reenterAfter func(actor.Co
 func (w reenteringWriter[Future]) ReenterAfter(future Future, continuation func(any, error)) {
 	w.reenterAfter(w.supervisingContext, future, func(result any, err error) {
 		request := &actor.MessageEnvelope{Message: w.Message(), Sender: w.Sender()}
-		w.whileClaimed(request, func() { continuation(result, err) })
+		w.whileClaimed(request, func() { w.guardSnapshots(func() { continuation(result, err) }) })
 	})
 }

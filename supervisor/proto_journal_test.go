@@ -1,6 +1,7 @@
 package supervisor_test
 
 import (
+	"slices"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -97,7 +98,7 @@ func TestAJournalsKeyIsFreeOnceItsActorHasStopped(t *testing.T) {
 	})
 }
 
-// snapshots is a provider that notes the balances of the snapshots that it is given.
+// snapshots is a provider that notes the snapshots that it is given, and each deletion of events.
 type snapshots struct {
 	*journals
 	at *actorTree
@@ -109,9 +110,13 @@ func (s snapshots) PersistSnapshot(_ string, _ int, snapshot proto.Message) {
 	s.at.note(snapshot.(*wrapperspb.StringValue).GetValue())
 }
 
-// savingAccount embeds the mixin indirectly, and takes a snapshot in each step of its stop.
+func (s snapshots) DeleteEvents(string, int) { s.at.note("events deleted") }
+
+// savingAccount embeds the mixin indirectly. In each step of its stop, it replaces its events with a
+// snapshot.
 type savingAccount struct {
 	*account
+	store snapshots
 	state string
 }
 
@@ -119,35 +124,38 @@ func (a *savingAccount) Receive(c actor.Context) {
 	switch msg := c.Message().(type) {
 	case *actor.Stopping, *actor.Stopped, *actor.Restarting:
 		a.PersistSnapshot(wrapperspb.String(a.state))
+		a.store.DeleteEvents(a.Name(), 0)
 	case string:
 		a.state = msg
 		panics(c)
 	}
 }
 
-func TestNoSnapshotIsStoredAfterAPanic(t *testing.T) {
+func TestNoSnapshotReplacesTheEventsAfterAPanic(t *testing.T) {
 	directed := func(directive actor.Directive) func(*actor.Props) *actor.Props {
 		return func(child *actor.Props) *actor.Props {
 			return parentOf("kid", child).Configure(
 				actor.WithSupervisor(actor.NewOneForOneStrategy(10, time.Second, func(any) actor.Directive { return directive })))
 		}
 	}
+	saves := func(state string) []string { return slices.Repeat([]string{state, "events deleted"}, 2) }
 	for name, test := range map[string]struct {
 		family func(*actor.Props) *actor.Props
-		// later are the snapshots of an orderly stop after the panic.
+		// later are the notes of an orderly stop after the panic.
 		later []string
 	}{
-		"supervised":      {families["top"], []string{"fresh", "fresh"}},
-		"restarted child": {directed(actor.RestartDirective), []string{"fresh", "fresh"}},
-		"escalated child": {directed(actor.EscalateDirective), []string{"fresh", "fresh"}},
-		"resumed child":   {directed(actor.ResumeDirective), []string{"broken", "broken"}},
+		"supervised":      {families["top"], saves("fresh")},
+		"restarted child": {directed(actor.RestartDirective), saves("fresh")},
+		"escalated child": {directed(actor.EscalateDirective), saves("fresh")},
+		"resumed child":   {directed(actor.ResumeDirective), saves("broken")},
 		"stopped child":   {directed(actor.StopDirective), nil},
 	} {
 		t.Run(name, func(t *testing.T) {
 			inHousehold(t, func(t *testing.T, at *actorTree) {
+				store := snapshots{newJournals(t), at}
 				sup := at.supervise("top", test.family(actor.PropsFromProducer(
-					func() actor.Actor { return &savingAccount{new(account), "fresh"} },
-					actor.WithReceiverMiddleware(persistence.Using(snapshots{newJournals(t), at})))))
+					func() actor.Actor { return &savingAccount{new(account), store, "fresh"} },
+					actor.WithReceiverMiddleware(persistence.Using(store)))))
 				for _, msg := range []any{"broken", 1} {
 					at.Root.Send(at.NewLocalPID("top"), msg)
 					at.tell("top", func(c actor.Context) {
