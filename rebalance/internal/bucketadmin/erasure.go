@@ -127,7 +127,7 @@ func (e *erasure) erase(ctx context.Context) error {
 		err = e.Creator.DropBucket(ctx, e.bucket, e.doc.UUID)
 	}
 	if err != nil {
-		return err
+		return fmt.Errorf("the manager will still delete the documents, but couldn't begin yet: %w", err)
 	}
 	log := e.Log.With("bucket", e.bucket)
 	if err := errors.Join(e.Janitor.Repairer.Forget(ctx, e.bucket), e.Buckets.Findings.Forget(ctx, e.doc, e.deletes)); err != nil {

@@ -6,9 +6,11 @@ import (
 	"errors"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
 	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
+	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
@@ -38,6 +40,19 @@ func (c *Creator) DropBucket(ctx context.Context, bucket, uuid string) error {
 	}
 	c.deleted(bucket)
 	return nil
+}
+
+// stopTimeout is how long [Nodes.stopDropped] waits for an agent to stop a worker.
+const stopTimeout = time.Second
+
+// stopDropped ends the workers and the publishing of a bucket that the store no longer has.
+func (n *Nodes) stopDropped(ctx context.Context, doc store.BucketDoc) {
+	_, _ = engineconn.Each(doc.Servers, func(node string) (any, error) { // an agent that fails gets the request when it returns
+		ctx, cancel := context.WithTimeout(ctx, stopTimeout)
+		defer cancel()
+		return nil, n.Workers.StopOn(ctx, doc.Name, node)
+	})
+	n.Changed(doc.Name)
 }
 
 // bucketRecords are the prefixes of the store keys that are deleted with a bucket. In a key, the
@@ -148,6 +163,14 @@ func (n *Nodes) openToErase(ctx context.Context, erasure store.Erasure, node str
 	doc, err := n.Buckets.Look(ctx, erasure.Bucket)
 	if catalog.IgnoreNotFound(err) != nil {
 		return created, err
+	}
+	if err == nil && erasure.Deleted && doc.UUID == erasure.UUID {
+		// The deletion failed before it removed the bucket from the store. Once the nodes have erased
+		// their copies, nothing would remind us to do that.
+		if err := n.Creator.DropBucket(ctx, doc.Name, doc.UUID); err != nil {
+			return created, err
+		}
+		n.stopDropped(ctx, doc)
 	}
 	if erasure.Deleted || doc.UUID != erasure.UUID {
 		return enginecmd.CreateBucket(ctx, n.send, node, enginecmd.Create{Bucket: erasure.Bucket, Config: erasure.Config})

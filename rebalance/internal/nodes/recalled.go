@@ -7,7 +7,6 @@ import (
 	"errors"
 	"fmt"
 	"strings"
-	"time"
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/advice"
@@ -108,21 +107,13 @@ func (c *Creator) followReplicas(ctx context.Context, doc store.BucketDoc) error
 	return err
 }
 
-// stopTimeout is how long [Nodes.FollowRecords] waits for an agent to stop a worker.
-const stopTimeout = time.Second
-
 // FollowRecords must be called after the stored settings or erasures have been replaced with the
 // agents' copies. It removes the documents of the buckets that have turned out to be deleted. It
 // deletes nothing on the nodes.
 func (n *Nodes) FollowRecords(ctx context.Context) error {
 	dropped, err := n.dropDeleted(ctx)
 	for _, doc := range dropped {
-		_, _ = engineconn.Each(doc.Servers, func(node string) (any, error) { // an agent that fails gets the request when it returns
-			ctx, cancel := context.WithTimeout(ctx, stopTimeout)
-			defer cancel()
-			return nil, n.Workers.StopOn(ctx, doc.Name, node)
-		})
-		n.Changed(doc.Name)
+		n.stopDropped(ctx, doc)
 	}
 	if err != nil {
 		return err
