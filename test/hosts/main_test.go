@@ -67,10 +67,13 @@ func runIsolated() (err error) {
 		return err
 	}
 	pattern, _, _ := strings.Cut(flag.Lookup("test.run").Value.String(), "/")
+	versions := map[string]bool{}
 	for test, version := range firstRelease {
-		if selected, err := regexp.MatchString(pattern, test); !selected && err == nil {
-			continue
+		if selected, err := regexp.MatchString(pattern, test); selected || err != nil {
+			versions[version] = true
 		}
+	}
+	for version := range versions {
 		commit, err := releases.Commit("../..", version)
 		if err != nil {
 			return err
