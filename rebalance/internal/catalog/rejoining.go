@@ -22,6 +22,14 @@ func (d *ClusterDocument) SetRejoining(node string, buckets []store.BucketDoc) {
 	}
 }
 
+// RejoiningNodes returns the members that have yet to rejoin some bucket.
+func (d *ClusterDocument) RejoiningNodes() (nodes []string) {
+	for _, r := range d.Rejoining {
+		nodes = append(nodes, r.Node)
+	}
+	return slices.Compact(nodes)
+}
+
 // Rejoined records that a rebalance has dealt with the old copies that the given nodes had of a
 // bucket.
 func (ms *Members) Rejoined(ctx context.Context, bucket string, nodes []string) error {

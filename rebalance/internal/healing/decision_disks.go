@@ -39,8 +39,10 @@ func (n node) cannotFlush() bool {
 // isExpendable reports whether a node that has left all its buckets has no change that the other
 // nodes lack. That is so if its actives were moved away. After any other failover, the engine may
 // have the only copy of its last writes in memory, and they can be saved if its disk recovers.
+// That holds until a rebalance has dealt with its old copies, even if it has been added back.
 func (f *facts) isExpendable(name string) bool {
-	return !slices.Contains(f.FailedOver, name) || f.Return(name).Planned || f.Return(name).Evacuated
+	wasEmptied := f.Return(name).Planned || f.Return(name).Evacuated
+	return wasEmptied && slices.Contains(f.FailedOver, name) && !slices.Contains(f.WithOldCopies, name)
 }
 
 func (n node) isNearlyFull() bool {

@@ -33,10 +33,12 @@ func TestAFailedOverEngineIsOnlyExpendableIfItsActivesWereMoved(t *testing.T) {
 	f.FailedOver, f.Buckets = []string{"stopping", "evacuated", "failed", "by an operator"}, nil
 	assert.True(t, f.isExpendable("stopping"))
 	assert.True(t, f.isExpendable("evacuated"))
-	assert.True(t, f.isExpendable("a new member"))
+	assert.False(t, f.isExpendable("added back"))
 	assert.False(t, f.isExpendable("failed"))
 	assert.False(t, f.isExpendable("by an operator"))
 	assert.False(t, f.nextReturn("failed", plan{}).Evacuated, "its failover is only being completed")
+	f.WithOldCopies = []string{"stopping"}
+	assert.False(t, f.isExpendable("stopping"), "it has only handed over the buckets that it had rejoined")
 }
 
 func TestOnlyTroubleOnMostDisksPreventsAFailover(t *testing.T) {

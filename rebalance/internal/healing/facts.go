@@ -27,6 +27,7 @@ func (s *Service) gatherFacts(ctx context.Context, now time.Time, g *goal) (*fac
 		Maintenance: s.Maintenance.On(), Restarting: doc.RollingRestart.Unfinished, Replacing: doc.Replacement.Unfinished,
 		HalfIsEnough: s.Shared, Frozen: s.Limits.Frozen,
 		State: view.State, Retry: view.RetryKind, Dates: s.latestDecision().Dates.next(&doc.Healing, now), Saved: doc.Saved,
+		WithOldCopies: doc.RejoiningNodes(),
 	}
 	if view.Running != nil {
 		f.Run = view.Running.Kind

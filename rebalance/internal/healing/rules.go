@@ -53,6 +53,9 @@ type facts struct {
 	HasNewMembers bool
 	// FailedOver names all failed-over members.
 	FailedOver []string
+	// WithOldCopies names the members that have been added back, but whose old copies of some
+	// bucket no rebalance has dealt with yet.
+	WithOldCopies []string
 	// Unfinished names the nodes whose automatic failover is incomplete. It has begun in some
 	// bucket, but the node is still in some of that bucket's chains. The failover of these nodes is
 	// tried again.
