@@ -239,7 +239,10 @@ func (c *Cluster) EditNodes(ctx context.Context, edits map[string]NodeEdit) erro
 // must have an agent. The settings survive a restart of the manager. They take precedence over
 // [Config].AutoFailover until you change that field.
 func (c *Cluster) SetAutoFailover(ctx context.Context, s AutoFailoverSettings) error {
-	return c.change(ctx, func(ctx context.Context) error { return c.autoFailover.Set(ctx, deep.Copy(s)) })
+	return c.change(ctx, func(ctx context.Context) error {
+		defer c.fences.Announce(ctx)
+		return c.autoFailover.Set(ctx, deep.Copy(s))
+	})
 }
 
 // AutoFailover returns the state of automatic failover: the settings, whether the nodes that are

@@ -177,6 +177,7 @@ func (c *Cluster) setMaintenance(ctx context.Context, next Maintenance) error {
 	// the caller's context has ended meanwhile.
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), c.limits.Query)
 	defer cancel()
+	defer c.fences.Announce(ctx)
 	return c.control.MaintenanceChanged(ctx)
 }
 

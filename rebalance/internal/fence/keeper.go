@@ -27,6 +27,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/health"
 	"github.com/shearpin/shearpin/rebalance/internal/nodes"
 	"github.com/shearpin/shearpin/rebalance/internal/remote"
+	"github.com/shearpin/shearpin/rebalance/internal/remote/wire"
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
 	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 	"github.com/shearpin/shearpin/rebalance/internal/util/timing"
@@ -38,6 +39,8 @@ const Name = "fences"
 const (
 	// pollInterval is how often the keeper arms and lifts fences.
 	pollInterval = time.Second
+	// announceTimeout limits the wait for agents that don't answer.
+	announceTimeout = 2 * time.Second
 	// witnessTimeout limits the questions to other nodes. liftTimeout limits all work on one
 	// bucket, and leaves room for the agent's own timeout.
 	witnessTimeout = 2 * time.Second
@@ -57,6 +60,9 @@ type Keeper struct {
 	Health *health.Monitor
 	Guard  *nodes.Guard
 	Log    *slog.Logger
+
+	// arming keeps an older order from replacing a newer one.
+	arming enginecmd.KeyedLock
 }
 
 // Process returns the process that does the keeper's work.
@@ -83,7 +89,7 @@ func (p *process) HandleInfo(c *actors.Context, msg any) error {
 	case pollDue:
 		now := c.Clock().Now()
 		c.SendAfter(timing.NextTick(now, pollInterval, 0).Sub(now), pollDue{})
-		if err := p.arm(c.Ctx(), now); err != nil {
+		if _, err := p.arm(c.Ctx(), now); err != nil {
 			p.Log.Warn("buckets_unreadable", "err", err)
 		}
 		if fenced := p.Agents.Fenced(); len(fenced) > 0 && !p.isLifting {
@@ -101,11 +107,32 @@ func (p *process) HandleInfo(c *actors.Context, msg any) error {
 	return nil
 }
 
-func (k *Keeper) arm(ctx context.Context, now time.Time) (err error) {
+// Announce must be called after a change that may have turned the fences off. It returns once the
+// connected agents know of the change, because the caller may go on to stop the manager. The change
+// has been made either way, so a failure is only logged, and the next poll tries again.
+func (k *Keeper) Announce(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, announceTimeout)
+	defer cancel()
+	order, err := k.arm(ctx, time.Now())
+	if err == nil {
+		err = k.Agents.SendArm(ctx, order)
+	}
+	if err != nil {
+		k.Log.Warn("fence_order_late", "err", err)
+	}
+}
+
+// arm works out the order for the agents, and queues it for them.
+func (k *Keeper) arm(ctx context.Context, now time.Time) (order wire.Arm, err error) {
+	done, err := k.arming.Take(ctx, "", "")
+	if err != nil {
+		return order, err
+	}
+	defer done()
 	p := policy{settings: k.AutoFailover(), halfIsEnough: k.Shared}
 	if p.settings.Mode == cluster.AutoFailoverOn && k.Members.AllWithAgents() {
 		if p.buckets, err = k.Buckets.List(ctx); err != nil {
-			return err
+			return order, err
 		}
 	}
 	active := settings.NamesOf(k.Members.Active())
@@ -119,8 +146,9 @@ func (k *Keeper) arm(ctx context.Context, now time.Time) (err error) {
 	if window := k.Maintenance.Now(); window != nil {
 		p.maintenance = window.Until.Sub(now)
 	}
-	k.Agents.Arm(p.arm())
-	return nil
+	order = p.arm()
+	k.Agents.Arm(order)
+	return order, nil
 }
 
 // liftAll takes the fenced nodes by bucket, and lifts their fences. It skips a node that counts as

@@ -3,6 +3,7 @@ package remote
 import (
 	"context"
 
+	"github.com/shearpin/shearpin/actors/task"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/wire"
 )
 
@@ -11,6 +12,21 @@ func (ag *Agents) Arm(order wire.Arm) {
 	for _, p := range ag.all() {
 		p.updates.change(updateKey{request: wire.ArmRequest}, order)
 	}
+}
+
+// SendArm gives an order from [Agents.Arm] to the connected agents now, and waits until they
+// have it.
+func (ag *Agents) SendArm(ctx context.Context, order wire.Arm) error {
+	var sending task.ErrGroup
+	for _, p := range ag.all() {
+		p.mu.Lock()
+		isConnected := p.info.State == Connected
+		p.mu.Unlock()
+		if isConnected {
+			sending.Go(func() error { return p.sendUpdate(ctx, updateKey{request: wire.ArmRequest}, order) })
+		}
+	}
+	return sending.Wait()
 }
 
 // Fenced returns, by bucket, the connected nodes whose agents have fenced a bucket that they still

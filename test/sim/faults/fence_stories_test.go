@@ -91,8 +91,8 @@ func TestNoNodeIsFencedWithoutACause(t *testing.T) {
 		"the manager can't reach the node":   "drop manager n1",
 		"the other engines refuse":           "stop-manager, kill n0, kill n2",
 		"only one of the others is silent":   "stop-manager, cut n0",
-		"a maintenance window is open":       "maintenance on, wait 2s, cut n1",
-		"automatic failover is only watched": "watch, wait 2s, cut n1",
+		"a maintenance window is open":       "maintenance on, cut n1",
+		"automatic failover is only watched": "watch, cut n1",
 		"the cut is short":                   "cut n1, wait 6s, join n1, stop-manager",
 	} {
 		t.Run(name, func(t *testing.T) {
