@@ -112,8 +112,8 @@ func (s snapshots) PersistSnapshot(_ string, _ int, snapshot proto.Message) {
 
 func (s snapshots) DeleteEvents(string, int) { s.at.note("events deleted") }
 
-// savingAccount embeds the mixin indirectly. In each step of its stop, it replaces its events with a
-// snapshot.
+// savingAccount embeds the mixin indirectly. In each step of its stop, it replaces its events with
+// a snapshot.
 type savingAccount struct {
 	*account
 	store snapshots

@@ -165,8 +165,8 @@ func (n *Nodes) openToErase(ctx context.Context, erasure store.Erasure, node str
 		return created, err
 	}
 	if err == nil && erasure.Deleted && doc.UUID == erasure.UUID {
-		// The deletion failed before it removed the bucket from the store. Once the nodes have erased
-		// their copies, nothing would remind us to do that.
+		// The deletion failed before it removed the bucket from the store. Once the nodes have
+		// erased their copies, nothing would remind us to do that.
 		if err := n.Creator.DropBucket(ctx, doc.Name, doc.UUID); err != nil {
 			return created, err
 		}
