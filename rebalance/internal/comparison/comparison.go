@@ -24,6 +24,7 @@ const queryTimeout = 3 * time.Second
 type Comparer struct {
 	Buckets interface {
 		Get(ctx context.Context, bucket string) (store.BucketDoc, error)
+		List(ctx context.Context) ([]store.BucketDoc, error)
 	}
 	// BucketConfig returns the stored settings of a bucket.
 	BucketConfig func(ctx context.Context, bucket string) (nodes.StoredConfig, error)

@@ -6,6 +6,7 @@ import (
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
+	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
@@ -66,8 +67,9 @@ type Finding struct {
 	// it may have been built from a bad one. The flag stays set until all copies in the chain have
 	// been compared.
 	Recheck bool `json:"recheck,omitempty"`
-	// Unknown means that the stored findings couldn't be read, so any copy may be a bad one. It
-	// implies Recheck, and ends with it. Until then, [Finding.Allows] only lets copies be added.
+	// Unknown means that any copy may be a bad one, because the stored findings couldn't be read, or
+	// because of [Bucket.Doubt]. It implies Recheck, and ends with it. Until then, [Finding.Allows]
+	// only lets copies be added.
 	Unknown bool `json:"unknown,omitempty"`
 }
 
@@ -239,6 +241,22 @@ func (f Finding) closest(old, wanted vbmap.Chain, spare []string) vbmap.Chain {
 
 // Bucket has the findings of a bucket, by vbucket. A vbucket without an entry has the zero Finding.
 type Bucket map[uint16]Finding
+
+// Doubt records that a node's replicas may be wrong. They have to be compared before one becomes
+// active. If the node has left the bucket, its old copies can't be compared, so they become
+// obsolete.
+func (b Bucket) Doubt(doc store.BucketDoc, node string) {
+	for vb, chain := range doc.Map {
+		switch f := b[uint16(vb)]; {
+		case slices.Contains(chain.Replicas(), node):
+			f.Recheck, f.Unknown = true, true
+			b[uint16(vb)] = f
+		case !slices.Contains(doc.Servers, node) && chain.Active() != vbmap.Undefined && !f.Names(node):
+			f.Obsolete = lists.Union(f.Obsolete, []string{node})
+			b[uint16(vb)] = f
+		}
+	}
+}
 
 // Restrict removes from a rebalance's target map the moves that are unsafe because a vbucket's
 // copies differ or are unreadable. It returns the adjusted map, and the vbuckets whose planned

@@ -68,7 +68,7 @@ func (b Bucket) Refusal(doc store.BucketDoc, vbs []uint16) error {
 		return nil
 	}
 	if unknown := slices.DeleteFunc(slices.Clone(vbs), func(vb uint16) bool { return !b[vb].Unknown }); len(unknown) > 0 {
-		return fmt.Errorf("the results of earlier comparisons of %q can't be read, so it is unknown whether %w; first run %s",
+		return fmt.Errorf("the manager has yet to compare the copies of %q again, so it is unknown whether %w; first run %s",
 			doc.Name, cluster.ErrCopiesInDoubt, advice.ShowDifferences(doc.Name, lists.Ranges(unknown)).Command)
 	}
 	return fmt.Errorf("in vb %s of %q, %w; first %s",

@@ -31,6 +31,8 @@ type clocks struct {
 	// readings keeps the last reading of a node that is down, which still says what the time is.
 	readings map[string]clockReading
 	wrong    map[string]time.Duration
+	// corrected lists the nodes that are only in wrong because [Options].Corrected is outstanding.
+	corrected []string
 }
 
 // clockReading is the time that an engine showed, and the manager's monotonic time of that moment.
@@ -53,6 +55,7 @@ func (m *Monitor) CheckClocks(ctx context.Context, bucket string, nodes []string
 	if m.Connect == nil || len(nodes) == 0 {
 		return nil
 	}
+	defer m.acceptCorrections(ctx)
 	failed := m.readClocks(ctx, bucket, nodes)
 	m.readClocks(ctx, "", m.unreadClocks())
 	if m.judgeClocks(false) || !timing.Sleep(ctx, clockTick) {
@@ -143,8 +146,34 @@ func (m *Monitor) judgeClocks(isConfirmed bool) bool {
 			m.Log.Warn("clock_wrong", "part", processName, "node", node, "ahead", ahead.Round(time.Second))
 		}
 	}
+	c.corrected = nil
+	for node, ahead := range c.wrong {
+		if wrong[node] == 0 && slices.Contains(members, node) {
+			wrong[node], c.corrected = ahead, append(c.corrected, node)
+		}
+	}
 	c.wrong = wrong
 	return true
+}
+
+// acceptCorrections ends the verdicts on the clocks that [Monitor.judgeClocks] has found right.
+func (m *Monitor) acceptCorrections(ctx context.Context) {
+	c := &m.clocks
+	c.mu.Lock()
+	corrected := c.corrected
+	c.mu.Unlock()
+	for _, node := range corrected {
+		if err := m.Corrected(ctx, node); err != nil {
+			m.Log.Warn("clock_still_distrusted", "part", processName, "node", node, "err", err)
+			continue
+		}
+		c.mu.Lock()
+		if slices.Contains(c.corrected, node) {
+			c.corrected = lists.Exclude(c.corrected, node)
+			delete(c.wrong, node)
+		}
+		c.mu.Unlock()
+	}
 }
 
 // withClock adds the verdict on a node's clock to its state.

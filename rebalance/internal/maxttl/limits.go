@@ -85,6 +85,11 @@ func (l Limits) WithBucket(limit time.Duration) Limits {
 // Effective returns the limit that applies to a collection's documents, or [Unlimited].
 func (l Limits) Effective(collection uint32) int64 { return l.resolve(l.own(collection)) }
 
+// LimitAny reports whether the bucket or any of its collections has a maximum TTL.
+func (l Limits) LimitAny() bool {
+	return l.Bucket > 0 || slices.ContainsFunc(slices.Collect(maps.Values(l.Collections)), func(own int64) bool { return own > 0 })
+}
+
 func (l Limits) own(collection uint32) int64 {
 	if own, ok := l.Collections[collection]; ok {
 		return own
