@@ -28,6 +28,9 @@ func onStuckDisks(t *testing.T, troubles []fault.Action, test func(t *testing.T,
 					func(o *kvnode.Options) { o.Faults, o.Dir, o.DiskNoSync = d.faults, t.TempDir(), true }, savingTo(t.TempDir()))
 				d.Write(40, "persisted ")
 				require.True(t, d.verify().Equal)
+				// The manager checks the disks early in each even second. Begin after such a check,
+				// so that the time of the next doesn't depend on how long the set-up has taken.
+				actortest.Elapse(time.Until(time.Now().Truncate(2 * time.Second).Add(4500 * time.Millisecond)))
 				stuck := d.Map()[d.vb][1]
 				rule := d.addFault(fault.Rule{Match: fault.Match{Node: stuck}, Do: trouble})
 				defer rule.Remove()
@@ -77,6 +80,7 @@ func TestACopyWhoseFlushesFailIsSavedFromMemory(t *testing.T) {
 		require.NoError(t, err)
 		actortest.Elapse(time.Second)
 		require.ErrorContains(t, d.choose(active, false), "make room first")
+		require.Len(t, d.status().Saved, 1)
 		assert.EqualValues(t, copies[d.vb].NumItems, d.status().Saved[0].Changes)
 		assert.True(t, d.Map()[d.vb].Contains(stuck))
 	})
