@@ -67,9 +67,9 @@ type Finding struct {
 	// it may have been built from a bad one. The flag stays set until all copies in the chain have
 	// been compared.
 	Recheck bool `json:"recheck,omitempty"`
-	// Unknown means that any copy may be a bad one, because the stored findings couldn't be read, or
-	// because of [Bucket.Doubt]. It implies Recheck, and ends with it. Until then, [Finding.Allows]
-	// only lets copies be added.
+	// Unknown means that any copy may be a bad one, because the stored findings couldn't be read,
+	// or because of [Bucket.Doubt]. It implies Recheck, and ends with it. Until then,
+	// [Finding.Allows] only lets copies be added.
 	Unknown bool `json:"unknown,omitempty"`
 }
 
