@@ -100,7 +100,9 @@ func (in *Inspector) ReadStatus(ctx context.Context, withForecast bool) (cluster
 		status.Advice = swapped
 	}
 	allowForFailover(&status, docs, in.Health.Node)
-	settled, held := now.State == cluster.Idle && now.Retry == nil, false
+	// A pending retry may make the advice needless, but lost vbuckets usually need an operator.
+	hasLost := slices.ContainsFunc(docs, func(doc store.BucketDoc) bool { return catalog.Lost(doc) != nil })
+	settled, held := now.State == cluster.Idle && (now.Retry == nil || hasLost), false
 	waited := false // for nodes that didn't answer the janitor
 	for _, doc := range docs {
 		settled = settled && in.Guard.Problem(nodes.Change, doc.Name, "") == nil
