@@ -397,7 +397,7 @@ func (w *journalWriter) guardSnapshots(handle func()) {
 		defer func() { *provider = original }()
 	}
 	defer func() {
-		if reason := recover(); reason == errSnapshotRefused { //nolint:errorlint // it is the value of our own panic
+		if reason := recover(); reason == errSnapshotRefused {
 			w.owner.sys.log.Warn("snapshot_refused", slog.Any("process", w.owner.adapter.process), slog.String("part", "process"),
 				slog.String("key", w.key), slog.String("advice", "the actor has crashed, so its callback ends at PersistSnapshot"))
 		} else if reason != nil {
