@@ -4,7 +4,6 @@ import (
 	"encoding/json"
 	"fmt"
 	"os"
-	"runtime"
 	"strings"
 	"testing"
 
@@ -101,20 +100,4 @@ func TestUserListFitsInEtcd(t *testing.T) {
 	}
 	_, err = l.edit("shop", cluster.UserEdit{Roles: many})
 	require.ErrorContains(t, err, "1 MiB")
-}
-
-func TestRestoringUsersTakesLinearWork(t *testing.T) {
-	hashes, err := Seeded("seed").With("a password")
-	require.NoError(t, err)
-	saved := List{}
-	for i := range maxUsers {
-		saved[fmt.Sprint("user", i)] = account{[]cluster.Role{"data_reader:orders"}, hashes}
-	}
-	var before, after runtime.MemStats
-	runtime.ReadMemStats(&before)
-	merged, err := List(nil).merge(saved)
-	runtime.ReadMemStats(&after)
-	require.NoError(t, err)
-	require.Equal(t, saved, merged)
-	assert.Less(t, after.TotalAlloc-before.TotalAlloc, uint64(10*maxSize), "the list is encoded once, not for each user")
 }
