@@ -53,8 +53,8 @@ func (t *Tracker) noteUnadmitted(p *poll, name string) {
 // pruneUnadmitted drops the entries of [facts].unadmitted for copies that are gone, or are already
 // back in use. It is too late to check those copies for writes that they lost in a restart.
 //
-// A copy can return to use unchecked if an operator promotes it, or if the streams of an
-// incarnation without an ID are reopened.
+// A copy can return to use unchecked if its state is changed behind the manager's back, or if the
+// streams of an incarnation without an ID are reopened.
 func (t *Tracker) pruneUnadmitted(p *poll) {
 	for key := range t.unadmitted {
 		chain := p.Map[key.VB]

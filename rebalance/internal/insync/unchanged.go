@@ -92,11 +92,11 @@ func (t *Tracker) isDamaged(p *poll, key Key, chain vbmap.Chain) bool {
 		// The node may have crashed. That is harmless if the copy has been waiting to be checked
 		// since an earlier restart, because it has taken no writes meanwhile.
 		//
-		// A chain's only member gets no such exemption, because an operator may have put it back
-		// into use since the last poll.
+		// An undecided copy that is its chain's only member gets no such exemption, because an
+		// operator may have put it back into use since the last poll.
 		loaded, unadmitted := t.unadmitted[key]
-		waiting := p.before[key].Undecided || (unadmitted && now.HighSeqno >= loaded)
-		return !waiting || len(chain.Members()) == 1
+		waiting := (p.before[key].Undecided && len(chain.Members()) > 1) || (unadmitted && now.HighSeqno >= loaded)
+		return !waiting
 	default:
 		return restart == killed
 	}

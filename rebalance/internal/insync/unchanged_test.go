@@ -104,3 +104,23 @@ func TestChangesBeforeAdmissionDoNotHideOlderFilesFromANewManager(t *testing.T) 
 	restarted.Loaded[0] = 90
 	require.True(t, next.hasOlderFiles("A", restarted))
 }
+
+// A node without actives can't prove that its stop was clean.
+func TestASoleCopyThatIsHeldOfflineHasNothingToLoseInARestart(t *testing.T) {
+	chains := vbmap.Map{{"A"}}
+	for _, isPromoted := range []bool{false, true} {
+		tracker := New()
+		observe := func(load string, state mcbp.VBucketState, admits bool) {
+			copies := map[uint16]workercmd.Copy{0: {State: state, HighSeqno: 100, Complete: 100, Persisted: 100, UUID: 1}}
+			tracker.Observe(Poll{At: time.Unix(1, 0), Map: chains, Answers: answers{"A": {Load: load, Admits: admits, Copies: copies}}})
+		}
+		observe("1", mcbp.VBucketActive, true)
+		observe("2", mcbp.VBucketActive, false)
+		observe("2", mcbp.VBucketDead, true)
+		if isPromoted {
+			tracker.Compared(Key{0, "A"})
+		}
+		observe("3", mcbp.VBucketDead, false)
+		require.Equal(t, isPromoted, tracker.ActiveHasGap(chains))
+	}
+}

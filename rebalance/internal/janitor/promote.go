@@ -191,5 +191,8 @@ func (j *Janitor) activateOnly(
 			return err
 		}
 	}
+	if err := j.Repairer.Promoting(ctx, doc, vb, node); err != nil {
+		return err
+	}
 	return set(node, mcbp.VBucketActive, [][]string{chain})
 }

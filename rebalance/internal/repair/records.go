@@ -189,6 +189,12 @@ func (r *Repairer) Lose(ctx context.Context, doc store.BucketDoc, loss cluster.P
 	})
 }
 
+// Promoting must be called before an operator's promotion makes a copy active. The copy may take
+// writes from then on, so a later restart of its engine is no longer harmless.
+func (r *Repairer) Promoting(ctx context.Context, doc store.BucketDoc, vb uint16, node string) error {
+	return r.track(ctx, doc, func(t *insync.Tracker) { t.Compared(insync.Key{VB: vb, Node: node}) })
+}
+
 // AfterRestore must be called if the store was restored from an older copy. It makes the bucket's
 // tracker forget whatever may have become untrue since that copy was made: see
 // [insync.Tracker.AfterRestore].
