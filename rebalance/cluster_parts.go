@@ -126,7 +126,7 @@ func newCluster(config Config, documents *store.Buckets, connect network) *Clust
 		Clock: func(ctx context.Context, node, bucket string) (time.Time, error) {
 			return c.nodes.ReadClock(ctx, node, bucket)
 		},
-		Corrected:   func(ctx context.Context, node string) error { return c.comparer.DoubtExpiries(ctx, node) },
+		SlowClock:   func(ctx context.Context, node string) error { return c.comparer.DoubtExpiries(ctx, node) },
 		LacksBucket: engineconn.WithoutBucket,
 		Former:      c.formerBuckets, Frozen: c.limits.Frozen, Log: config.Log,
 		Silent: func(node health.Node) error { return nodes.DownError(nodes.NodeStatus(node), nil) }, Changed: c.handleNodeChanged,

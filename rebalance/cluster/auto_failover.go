@@ -188,7 +188,7 @@ const (
 	// the others lack.
 	RefusedConflict AutoFailoverRefusal = "conflict"
 	// RefusedWrongCopy means that the remaining copies of some vbuckets are known to be damaged, or
-	// are on nodes with wrong clocks. The other vbuckets have been failed over.
+	// are on nodes whose clocks are or were wrong. The other vbuckets have been failed over.
 	RefusedWrongCopy AutoFailoverRefusal = "wrong_copy"
 	// RefusedCopiesSilent means that nodes with the remaining copies don't answer.
 	RefusedCopiesSilent AutoFailoverRefusal = "copies_silent"

@@ -43,9 +43,9 @@ type DeletedDocuments struct {
 }
 
 // ErrWrongCopy means that a vbucket got no new active, because the copies that could take over are
-// known to be damaged, or are on nodes whose clocks are wrong. A failover with
-// [FailoverRequest].AllowUnsafe promotes one of them anyway.
-var ErrWrongCopy = errors.New("a copy that is known to be wrong is not made active")
+// known to be damaged, are on nodes whose clocks are wrong, or may have got early expiries from a
+// slow clock. A failover with [FailoverRequest].AllowUnsafe promotes one of them anyway.
+var ErrWrongCopy = errors.New("such a copy is not made active")
 
 // ErrCopiesInDoubt means that a step was refused because the copies of a vbucket differ or are
 // unreadable, and the step could replace a good copy with a bad one. To resolve that, choose the

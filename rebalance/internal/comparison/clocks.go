@@ -8,9 +8,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// DoubtExpiries keeps the replicas of a node whose clock has been wrong from becoming active
-// unchecked. A replica applies a maximum TTL by its own clock, so it may have shortened the lives
-// of the documents that it received meanwhile. Buckets without a maximum TTL aren't concerned.
+// DoubtExpiries keeps the replicas of a node whose clock is slow from becoming active unchecked:
+// see [findings.Bucket.Suspect]. Buckets without a maximum TTL aren't concerned.
 func (c *Comparer) DoubtExpiries(ctx context.Context, node string) error {
 	docs, err := c.Buckets.List(ctx)
 	if err != nil {
@@ -20,7 +19,7 @@ func (c *Comparer) DoubtExpiries(ctx context.Context, node string) error {
 		limits, err := c.MaxTTLs(ctx, doc)
 		if err == nil && limits.LimitAny() {
 			err = c.Findings.Update(ctx, doc, func(b findings.Bucket) error {
-				b.Doubt(doc, node)
+				b.Suspect(doc, node)
 				return nil
 			})
 		}

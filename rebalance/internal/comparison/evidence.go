@@ -48,6 +48,7 @@ func (c documentCheck) examine(
 ) *examination {
 	e := &examination{vb: vb, chain: chain, before: before}
 	e.Evidence = findings.Evidence{Readable: map[string]bool{}, Differing: map[string]int{}, Kind: cluster.DiffersExpiry, Values: c.values}
+	e.WrongClocks = lists.Keep(chain.Replicas(), func(node string) bool { return c.Health.Node(node).WrongClock != 0 })
 	var suspects []string
 	if c.readsAlone(chain, before) {
 		suspects = []string{chain.Active()}
@@ -57,7 +58,7 @@ func (c documentCheck) examine(
 		// still caught up. The last check may have been long ago. If the replica has been emptied
 		// since, the comparison would find no difference, and the record would be cleared by
 		// mistake.
-		if before.NeedsCheck() {
+		if before.NeedsCheck(chain) {
 			if err := c.requireCaughtUp(ctx, vb, r.Active, r.Node); err != nil {
 				e.pairs = append(e.pairs, comparedPair{Replica: r, err: err})
 				continue
@@ -168,7 +169,7 @@ func (c documentCheck) record(ctx context.Context, e *examination) error {
 			log.Warn("copies_differ", "active", e.chain.Active(), "replica", node, "documents", documents)
 		}
 	}
-	if !e.before.NeedsCheck() && !e.before.With(e.chain, e.Evidence).IsOpen() {
+	if !e.before.NeedsCheck(e.chain) && !e.before.With(e.chain, e.Evidence).IsOpen() {
 		return nil
 	}
 	doc, err := c.Buckets.Get(ctx, c.bucket)

@@ -182,7 +182,8 @@ func (f *Failovers) KnownLosses(ctx context.Context, docs []store.BucketDoc, nod
 			}
 			if vbs := f.Repairer.Awaiting(ctx, doc, found, gone); vbs != nil {
 				known.losses[doc.Name] = append(known.losses[doc.Name], cluster.PossibleLoss{
-					Since: cluster.Unwatched, VBuckets: vbs, Reason: "the other copies are damaged, or on nodes with wrong clocks",
+					Since: cluster.Unwatched, VBuckets: vbs,
+					Reason: "the other copies are damaged, or on nodes whose clocks are or were wrong",
 				})
 			}
 		}

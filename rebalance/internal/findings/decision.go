@@ -6,7 +6,6 @@ import (
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
-	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
@@ -67,10 +66,12 @@ type Finding struct {
 	// it may have been built from a bad one. The flag stays set until all copies in the chain have
 	// been compared.
 	Recheck bool `json:"recheck,omitempty"`
-	// Unknown means that any copy may be a bad one, because the stored findings couldn't be read,
-	// or because of [Bucket.Doubt]. It implies Recheck, and ends with it. Until then,
-	// [Finding.Allows] only lets copies be added.
+	// Unknown means that the stored findings couldn't be read, so any copy may be a bad one. It
+	// implies Recheck, and ends with it. Until then, [Finding.Allows] only lets copies be added.
 	Unknown bool `json:"unknown,omitempty"`
+	// SlowClocks lists the nodes whose copies may have wrong expiries, because they were replicas
+	// while their clocks were slow. It doesn't open the finding.
+	SlowClocks []string `json:"slow_clocks,omitempty"`
 }
 
 // Copy is what is known about one copy.
@@ -95,9 +96,16 @@ type Copy struct {
 // unreadable.
 func (f Finding) IsOpen() bool { return len(f.Copies) > 0 }
 
-// NeedsCheck reports whether the vbucket's copies have to be compared again, because some differ or
-// are unreadable, or because a new copy has yet to be compared.
-func (f Finding) NeedsCheck() bool { return f.IsOpen() || f.Recheck }
+// NeedsCheck reports whether the copies in a chain have to be compared again, because some differ
+// or are unreadable, or because one that is new or has had a slow clock has yet to be compared.
+func (f Finding) NeedsCheck(chain vbmap.Chain) bool {
+	return f.IsOpen() || f.Recheck || slices.ContainsFunc(chain.Replicas(), f.HadSlowClock)
+}
+
+// hasOnlySlowClocks reports whether the finding is empty, except perhaps for SlowClocks.
+func (f Finding) hasOnlySlowClocks() bool {
+	return !f.IsOpen() && !f.Recheck && len(f.Obsolete) == 0 && f.Due == 0
+}
 
 func (f Finding) nodes() []string { return slices.Sorted(maps.Keys(f.Copies)) }
 
@@ -142,9 +150,12 @@ func (f Finding) EqualsBase(node string) bool {
 
 func (f Finding) hasGoodCopy() bool { return slices.ContainsFunc(f.nodes(), f.IsGood) }
 
-// Names reports whether a node is listed in Copies or Obsolete. A listed node's copy may differ
-// from the active, so if it has left the chain, it must not be reused as a replica.
-func (f Finding) Names(node string) bool {
+// Names reports whether the finding lists a node. A listed node's copy may differ from the active,
+// so if it has left the chain, it must not be reused as a replica.
+func (f Finding) Names(node string) bool { return f.hasJudged(node) || f.HadSlowClock(node) }
+
+// hasJudged reports whether a node is listed in Copies or Obsolete.
+func (f Finding) hasJudged(node string) bool {
 	_, isKnown := f.Copies[node]
 	return isKnown || slices.Contains(f.Obsolete, node)
 }
@@ -203,7 +214,7 @@ func (f Finding) MayBuild(node string, chain vbmap.Chain) bool {
 // Allows reports whether an operation that can be postponed, such as a rebalance, may change a
 // vbucket's chain. If copies differ or are unreadable, the change must not:
 //
-//   - Make a new or suspect copy active: see [Finding.IsGood].
+//   - Make a new or suspect copy active: see [Finding.IsFit].
 //   - Drop a copy that may be the correct one, unless the active in the new chain is good: see
 //     [Finding.Protects].
 //   - Add a copy that [Finding.MayBuild] forbids.
@@ -212,6 +223,9 @@ func (f Finding) Allows(old, new vbmap.Chain) bool {
 		return true
 	}
 	if f.Unknown && (new.Active() != old.Active() || len(lists.Exclude(old.Members(), new...)) > 0) {
+		return false
+	}
+	if slices.Contains(old.Replicas(), new.Active()) && f.HadSlowClock(new.Active()) {
 		return false
 	}
 	if !f.IsOpen() {
@@ -242,22 +256,6 @@ func (f Finding) closest(old, wanted vbmap.Chain, spare []string) vbmap.Chain {
 // Bucket has the findings of a bucket, by vbucket. A vbucket without an entry has the zero Finding.
 type Bucket map[uint16]Finding
 
-// Doubt records that a node's replicas may be wrong. They have to be compared before one becomes
-// active. If the node has left the bucket, its old copies can't be compared, so they become
-// obsolete.
-func (b Bucket) Doubt(doc store.BucketDoc, node string) {
-	for vb, chain := range doc.Map {
-		switch f := b[uint16(vb)]; {
-		case slices.Contains(chain.Replicas(), node):
-			f.Recheck, f.Unknown = true, true
-			b[uint16(vb)] = f
-		case !slices.Contains(doc.Servers, node) && chain.Active() != vbmap.Undefined && !f.Names(node):
-			f.Obsolete = lists.Union(f.Obsolete, []string{node})
-			b[uint16(vb)] = f
-		}
-	}
-}
-
 // Restrict removes from a rebalance's target map the moves that are unsafe because a vbucket's
 // copies differ or are unreadable. It returns the adjusted map, and the vbuckets whose planned
 // moves it has skipped.
@@ -282,12 +280,16 @@ func (b Bucket) Open() []uint16 {
 
 // Restricted returns the vbuckets for which [Finding.Allows] may refuse a move, in order.
 func (b Bucket) Restricted() []uint16 {
-	return slices.DeleteFunc(slices.Sorted(maps.Keys(b)), func(vb uint16) bool { return !b[vb].IsOpen() && !b[vb].Unknown })
+	return slices.DeleteFunc(slices.Sorted(maps.Keys(b)), func(vb uint16) bool {
+		return !b[vb].IsOpen() && !b[vb].Unknown && len(b[vb].SlowClocks) == 0
+	})
 }
 
-func (b Bucket) countUnknown() (n int) {
+// countLimited counts the findings that [maxFindings] applies to. The others are small, and come
+// for all of a bucket's vbuckets at once.
+func (b Bucket) countLimited() (n int) {
 	for _, f := range b {
-		if f.Unknown {
+		if !f.Unknown && !f.hasOnlySlowClocks() {
 			n++
 		}
 	}
@@ -307,9 +309,9 @@ func (b Bucket) Needing(chains vbmap.Map, nodes ...string) []uint16 {
 // WithoutIntactCopy returns the vbuckets that have an unreadable active and no copy that satisfies
 // [Finding.IsGood]. An old copy on the given node could be the last intact one of such a vbucket.
 //
-// A vbucket is omitted if the node's copy is already on record: see [Finding.Names].
+// A vbucket is omitted if the node's copy is already on record: see [Finding.hasJudged].
 func (b Bucket) WithoutIntactCopy(chains vbmap.Map, node string) []uint16 {
 	return slices.DeleteFunc(b.Open(), func(vb uint16) bool {
-		return !b[vb].IsUnreadable(chains[vb].Active()) || b[vb].hasGoodCopy() || b[vb].Names(node)
+		return !b[vb].IsUnreadable(chains[vb].Active()) || b[vb].hasGoodCopy() || b[vb].hasJudged(node)
 	})
 }

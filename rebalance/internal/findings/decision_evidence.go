@@ -32,6 +32,9 @@ type Evidence struct {
 	Kind   cluster.DifferenceKind
 	Keep   string
 	Values bool
+	// WrongClocks lists the nodes whose clocks were wrong when the reading began. Their copies may
+	// have got wrong expiries after they were read.
+	WrongClocks []string
 
 	// expires has, by node, the Unix time of the copy's first premature expiry. An expiry is
 	// premature if another copy has a longer lifetime for the same document.
@@ -77,6 +80,10 @@ func (f Finding) With(chain vbmap.Chain, e Evidence) Finding {
 	hasRival := len(f.Outside(chain)) > 0
 	f = f.clone()
 	f.Recheck = f.Recheck && !e.covers(chain)
+	f = f.clearedOf(func(node string) bool {
+		_, wasCompared := e.Differing[node]
+		return wasCompared && !slices.Contains(e.WrongClocks, node)
+	})
 	for _, node := range chain.Members() {
 		if isReadable, wasRead := e.Readable[node]; wasRead {
 			c, isKnown := f.Copies[node]
@@ -136,7 +143,7 @@ func (f Finding) WithOldCopies(chain vbmap.Chain, nodes []string) Finding {
 	}
 	f = f.clone()
 	for _, node := range nodes {
-		if !f.Names(node) {
+		if !f.hasJudged(node) {
 			f.Copies[node] = Copy{Variant: f.presumedVariant()}
 		}
 	}
@@ -169,6 +176,7 @@ func (f Finding) Without(chain vbmap.Chain, isGone func(node string) bool) (_ Fi
 	f = f.clone()
 	maps.DeleteFunc(f.Copies, func(node string, _ Copy) bool { return isGone(node) })
 	f.Obsolete = lists.Keep(f.Obsolete, func(node string) bool { return !isGone(node) })
+	f = f.clearedOf(func(node string) bool { return isGone(node) && !chain.Contains(node) }) // a replica may be filled at any time
 	return f.in(chain), isLoss
 }
 
@@ -184,7 +192,7 @@ func (f Finding) Chosen(chain vbmap.Chain, node string) Finding {
 		c.Variant = f.presumedVariant()
 	}
 	c.Unreadable = false
-	f = f.clone()
+	f = f.clone().clearedOf(func(other string) bool { return other == node })
 	f.Copies[node] = c
 	f.Right = c.Variant
 	return f.in(chain)
@@ -198,7 +206,10 @@ func (f Finding) in(chain vbmap.Chain) Finding {
 	f.Recheck = f.Recheck || (len(bad) > 0 && len(lists.Exclude(chain.Members(), f.nodes()...)) > 0)
 	f.Unknown = f.Unknown && f.Recheck && len(bad) == 0
 	if len(bad) == 0 || (f.IsGood(chain.Active()) && !slices.ContainsFunc(bad, chain.Contains)) {
-		f = Finding{Obsolete: lists.Union(f.Obsolete, bad), Due: f.Due, Reported: f.Reported, Recheck: f.Recheck, Unknown: f.Unknown}
+		f = Finding{
+			Obsolete: lists.Union(f.Obsolete, bad), Due: f.Due, Reported: f.Reported,
+			Recheck: f.Recheck, Unknown: f.Unknown, SlowClocks: f.SlowClocks,
+		}
 	}
 	// A node that is back in the chain no longer counts as obsolete. It may have been put back
 	// because no other copy was left.

@@ -71,6 +71,11 @@ func (b Bucket) Refusal(doc store.BucketDoc, vbs []uint16) error {
 		return fmt.Errorf("the manager has yet to compare the copies of %q again, so it is unknown whether %w; first run %s",
 			doc.Name, cluster.ErrCopiesInDoubt, advice.ShowDifferences(doc.Name, lists.Ranges(unknown)).Command)
 	}
+	if slow := slices.DeleteFunc(slices.Clone(vbs), func(vb uint16) bool { return b[vb].SlowClocks == nil }); len(slow) > 0 {
+		return fmt.Errorf("a slow clock on %s may have shortened expiries in %q, so it is unknown whether %w; "+
+			"once the clock is right, run %s", advice.And(b[slow[0]].SlowClocks), doc.Name, cluster.ErrCopiesInDoubt,
+			advice.ShowDifferences(doc.Name, lists.Ranges(slow)).Command)
+	}
 	return fmt.Errorf("in vb %s of %q, %w; first %s",
 		strings.Join(lists.Ranges(vbs), ", "), doc.Name, cluster.ErrCopiesInDoubt, b.remedy(doc, vbs))
 }
@@ -105,7 +110,7 @@ func (b Bucket) remedy(doc store.BucketDoc, vbs []uint16) string {
 // Promoted returns the warning for a failover that has promoted copies that are unreadable, or may
 // have wrong documents. The argument vbs lists the affected vbuckets.
 func Promoted(vbs []uint16) string {
-	return fmt.Sprintf("the new active of vb %s is unreadable, or differs from a copy that may be right",
+	return fmt.Sprintf("the new active of vb %s is unreadable, or may differ from a copy that is right",
 		strings.Join(lists.Ranges(vbs), ", "))
 }
 

@@ -47,6 +47,12 @@
 // copy with the most data. If the documents of that copy expire too early, the janitor also takes a
 // protected copy out of the chain, so that the deletions don't reach it: see [Finding.Shielded].
 //
+// # Slow clocks
+//
+// A replica whose clock has been slow may have wrong expiries, although no comparison has shown
+// that yet. No voluntary step makes it active, and a failover treats it like a damaged copy. If it
+// becomes active all the same, the janitor reports a possible loss: see decision_clocks.go.
+//
 // # Unreadable actives
 //
 // An engine before 7.6.4 may have built a copy from an unreadable active before the damage was

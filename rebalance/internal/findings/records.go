@@ -185,8 +185,8 @@ func (r *Records) Update(ctx context.Context, doc store.BucketDoc, edit func(Buc
 		return err
 	}
 	r.reportExpiries(ctx, doc, b)
-	maps.DeleteFunc(b, func(_ uint16, f Finding) bool { return !f.NeedsCheck() && len(f.Obsolete) == 0 && f.Due == 0 })
-	if len(b)-b.countUnknown() > maxFindings {
+	maps.DeleteFunc(b, func(_ uint16, f Finding) bool { return f.hasOnlySlowClocks() && len(f.SlowClocks) == 0 })
+	if b.countLimited() > maxFindings {
 		return fmt.Errorf("%q has findings in more than %d vbuckets", doc.Name, maxFindings)
 	}
 	next, latest := &record{doc.UUID, b}, e.latest.Load()

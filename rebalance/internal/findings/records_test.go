@@ -34,7 +34,7 @@ func reopened(t *testing.T, s store.Store, doc store.BucketDoc) Bucket {
 }
 
 func TestStoredFindingsStillOpen(t *testing.T) {
-	for _, release := range []string{"1.0", "1.2"} {
+	for _, release := range []string{"1.0", "1.2", "1.4"} {
 		stored, err := os.ReadFile("testdata/" + release + ".json")
 		require.NoError(t, err)
 		s := storeWith(t, "findings/orders", string(stored))
@@ -62,8 +62,9 @@ func TestARecheckIsOwedUntilTheNewChainIsCompared(t *testing.T) {
 	assert.False(t, read(orders, Evidence{Readable: map[string]bool{"a": true, "b": false}}).Recheck)
 	ended := read(moved, Evidence{Readable: map[string]bool{"a": true}})
 	assert.False(t, ended.IsOpen())
-	assert.True(t, ended.NeedsCheck(), "c hasn't been compared")
-	assert.False(t, read(moved, Evidence{Readable: map[string]bool{"a": true, "c": true}, Differing: map[string]int{"c": 0}}).NeedsCheck())
+	assert.True(t, ended.NeedsCheck(moved.Map[0]), "c hasn't been compared")
+	compared := read(moved, Evidence{Readable: map[string]bool{"a": true, "c": true}, Differing: map[string]int{"c": 0}})
+	assert.False(t, compared.NeedsCheck(moved.Map[0]))
 }
 
 func TestTheDifferencesOfRelease09CountUntilTheyEnd(t *testing.T) {
@@ -120,7 +121,7 @@ func TestFindingsThatCannotBeReadMeanCompareFirst(t *testing.T) {
 	r, chain := &Records{Store: s, Log: slog.New(slog.DiscardHandler)}, orders.Map[0]
 	found, err := r.Of(t.Context(), orders)
 	require.NoError(t, err)
-	assert.True(t, found[0].NeedsCheck())
+	assert.True(t, found[0].NeedsCheck(nil))
 	assert.True(t, found[0].Allows(chain, vbmap.Chain{"a", "b", "c"}))
 	for _, target := range []vbmap.Chain{{"b", "a"}, {"a", "c"}} {
 		allowed, skipped := found.Restrict(orders.Map, vbmap.Map{target}, nil)

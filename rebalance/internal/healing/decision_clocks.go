@@ -9,7 +9,7 @@ import (
 
 // offerClockHandover proposes to move the actives off a node whose clock is wrong, because they may
 // expire documents too early. The node keeps its copies as replicas, which expire nothing. They
-// may store wrong expiries, though: see [findings.Bucket.Doubt].
+// may store wrong expiries, though: see [findings.Bucket.Suspect].
 //
 // Unlike the other automatic steps, this one doesn't depend on the settings for automatic failover.
 // It loses no write, and without it documents are lost.

@@ -98,14 +98,13 @@ func activesOn(doc store.BucketDoc, name string) (vbs []uint16) {
 // successors chooses, for each of a node's actives in a bucket, the replica that will take over
 // from it. It spreads the actives evenly over the other nodes.
 //
-// A replica isn't eligible if its node is full or has a wrong clock, or if a comparison of the
-// vbucket's copies found it unreadable or possibly wrong. Vbuckets with no eligible replica are
-// left out of the result.
+// A replica isn't eligible if its node is full or has a wrong clock, or if it is unreadable or may
+// have wrong documents. Vbuckets with no eligible replica are left out of the result.
 func (f *facts) successors(name string, doc store.BucketDoc) (swaps []catalog.Failback) {
 	unfit := append(f.names(func(n node) bool { return n.IsFullFor(doc.Name) || n.WrongClock != 0 }), name)
 	shares := map[string][]uint16{}
 	for _, vb := range activesOn(doc, name) {
-		fit := lists.Keep(lists.Exclude(doc.Map[vb], unfit...), f.Findings[doc.Name][vb].IsGood)
+		fit := lists.Keep(lists.Exclude(doc.Map[vb], unfit...), f.Findings[doc.Name][vb].IsFit)
 		if len(fit) > 0 {
 			next := slices.MinFunc(fit, func(a, b string) int { return cmp.Compare(len(shares[a]), len(shares[b])) })
 			shares[next] = append(shares[next], vb)

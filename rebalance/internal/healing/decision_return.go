@@ -225,5 +225,11 @@ func (f *facts) isDue(p catalog.Failback) bool {
 	case slices.Contains(f.FailedOver, p.Node), !slices.Contains(f.InSync, p.Bucket), slices.Contains(f.Conflicts, p.Bucket):
 		return false
 	}
-	return f.bucketObstacle(named(f.Buckets, []string{p.Bucket})[0]) == nil
+	doc, found := named(f.Buckets, []string{p.Bucket})[0], f.Findings[p.Bucket]
+	// A failback runs only once, and would skip a replica that is about to be compared. An open
+	// finding is no reason to wait, because it usually lasts until an operator acts.
+	awaitsComparison := func(vb uint16) bool {
+		return found[vb].HadSlowClock(p.Node) && !found[vb].IsOpen() && doc.Map[vb].Contains(p.Node)
+	}
+	return !slices.ContainsFunc(p.VBuckets, awaitsComparison) && f.bucketObstacle(doc) == nil
 }

@@ -31,7 +31,7 @@ type clocks struct {
 	// readings keeps the last reading of a node that is down, which still says what the time is.
 	readings map[string]clockReading
 	wrong    map[string]time.Duration
-	// corrected lists the nodes that are only in wrong because [Options].Corrected is outstanding.
+	// corrected lists the nodes that are only in wrong because [Options].SlowClock is outstanding.
 	corrected []string
 }
 
@@ -55,7 +55,7 @@ func (m *Monitor) CheckClocks(ctx context.Context, bucket string, nodes []string
 	if m.Connect == nil || len(nodes) == 0 {
 		return nil
 	}
-	defer m.acceptCorrections(ctx)
+	defer m.reportSlowClocks(ctx)
 	failed := m.readClocks(ctx, bucket, nodes)
 	m.readClocks(ctx, "", m.unreadClocks())
 	if m.judgeClocks(false) || !timing.Sleep(ctx, clockTick) {
@@ -148,7 +148,7 @@ func (m *Monitor) judgeClocks(isConfirmed bool) bool {
 	}
 	c.corrected = nil
 	for node, ahead := range c.wrong {
-		if wrong[node] == 0 && slices.Contains(members, node) {
+		if ahead < 0 && wrong[node] == 0 && slices.Contains(members, node) {
 			wrong[node], c.corrected = ahead, append(c.corrected, node)
 		}
 	}
@@ -156,19 +156,23 @@ func (m *Monitor) judgeClocks(isConfirmed bool) bool {
 	return true
 }
 
-// acceptCorrections ends the verdicts on the clocks that [Monitor.judgeClocks] has found right.
-func (m *Monitor) acceptCorrections(ctx context.Context) {
+// reportSlowClocks calls [Options].SlowClock, and then ends the verdicts on the slow clocks that
+// [Monitor.judgeClocks] has found right.
+func (m *Monitor) reportSlowClocks(ctx context.Context) {
 	c := &m.clocks
 	c.mu.Lock()
-	corrected := c.corrected
+	wrong, corrected := maps.Clone(c.wrong), c.corrected
 	c.mu.Unlock()
-	for _, node := range corrected {
-		if err := m.Corrected(ctx, node); err != nil {
-			m.Log.Warn("clock_still_distrusted", "part", processName, "node", node, "err", err)
+	for node, ahead := range wrong {
+		if ahead > 0 {
+			continue
+		}
+		if err := m.SlowClock(ctx, node); err != nil {
+			m.Log.Warn("slow_clock_not_recorded", "part", processName, "node", node, "err", err)
 			continue
 		}
 		c.mu.Lock()
-		if slices.Contains(c.corrected, node) {
+		if slices.Contains(corrected, node) && slices.Contains(c.corrected, node) {
 			c.corrected = lists.Exclude(c.corrected, node)
 			delete(c.wrong, node)
 		}

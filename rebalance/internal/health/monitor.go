@@ -50,9 +50,9 @@ type Options struct {
 	Clock func(ctx context.Context, node, bucket string) (time.Time, error)
 	// LacksBucket reports whether an error of Clock means that the engine hasn't got the bucket.
 	LacksBucket func(err error) bool
-	// Corrected is called when a node's clock is no longer wrong. Until it succeeds, the clock
-	// still counts as wrong.
-	Corrected func(ctx context.Context, node string) error
+	// SlowClock is called after each check that finds a node's clock behind, and once more when
+	// that clock is right again. Until that last call succeeds, the clock still counts as wrong.
+	SlowClock func(ctx context.Context, node string) error
 	// Lookups describes any problem with resolving a node's host name. It must not
 	// block, and may be nil.
 	Lookups func(ctx context.Context, node string) string

@@ -15,17 +15,19 @@ import (
 // Repairs and failovers prefer a good copy as the active, and never delete a protected copy.
 
 // goodFirst sorts the candidates for a new active, best first. It only changes their order if a
-// comparison has found that the vbucket's copies differ or are unreadable. The order is then:
+// comparison has found that the vbucket's copies differ or are unreadable, or if one has had a
+// slow clock. The order is then:
 //  1. Copies that are readable, and whose documents aren't in doubt. Package findings calls them
-//     good.
+//     good. Among them, those that have had a slow clock come last.
 //  2. Copies that had the same documents as the active in that comparison. With one of these,
 //     clients keep seeing the same documents.
 //  3. All other copies.
 func (v *view) goodFirst(nodes []string) []string {
-	if !v.finding.IsOpen() {
+	if !v.finding.IsOpen() && len(v.finding.SlowClocks) == 0 {
 		return nodes
 	}
-	return lists.Union(lists.Keep(nodes, v.finding.IsGood), lists.Keep(nodes, v.finding.EqualsBase), nodes)
+	good := lists.Keep(nodes, v.finding.IsGood)
+	return lists.Union(lists.Keep(good, v.finding.IsFit), good, lists.Keep(nodes, v.finding.EqualsBase), nodes)
 }
 
 // outranks reports whether the first node's copy makes a better active than the second node's,
@@ -34,7 +36,7 @@ func (v *view) goodFirst(nodes []string) []string {
 //
 // Call it only if [contains] can compare the two copies without returning [unread].
 func (v *view) outranks(node, other string) bool {
-	return v.finding.IsGood(node) && !v.finding.IsGood(other) &&
+	return v.finding.IsFit(node) && !v.finding.IsFit(other) &&
 		v.inSync(node) && !v.copies[node].Unfinished && lostTail(v.copies[node], v.copies[other])
 }
 
@@ -43,10 +45,10 @@ func (v *view) outranks(node, other string) bool {
 // is suspect, and a sound candidate has all the same durable writes, it returns that candidate
 // instead: see [view.outranks].
 func (v *view) preferGood(best string, candidates []string) (string, *Hold) {
-	if v.finding.IsGood(best) {
+	if v.finding.IsFit(best) {
 		return best, nil
 	}
-	good := lists.Keep(candidates, v.finding.IsGood)
+	good := lists.Keep(candidates, v.finding.IsFit)
 	heir, hold := v.pick(good, good)
 	switch {
 	case hold != nil || heir == vbmap.Undefined:

@@ -56,6 +56,9 @@ const (
 	// WrongClock means that the copy that would become active is on a node whose clock is wrong.
 	// [Hold].Nodes lists the nodes of such copies.
 	WrongClock
+	// HadSlowClock means that a slow clock may have shortened the expiries in all undamaged copies
+	// that would survive a failover. [Hold].Nodes lists the nodes of those copies.
+	HadSlowClock
 	// NotConcerned means that the chain names none of the nodes that are being failed over.
 	NotConcerned
 )
@@ -63,7 +66,7 @@ const (
 func (r Reason) String() string {
 	return [...]string{
 		"no answer", "unfenced takeover", "history needed", "conflict", "orphaned data",
-		"half-built", "no data", "still fed", "incomplete", "damaged", "wrong clock", "not concerned",
+		"half-built", "no data", "still fed", "incomplete", "damaged", "wrong clock", "had a slow clock", "not concerned",
 	}[r]
 }
 

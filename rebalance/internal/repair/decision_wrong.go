@@ -11,6 +11,9 @@ import (
 // serve errors or wrong documents. A copy on a node with a wrong clock would expire documents at
 // the wrong time, and delete them from all other copies. If no other copy can take over, the
 // vbucket is held, because an outage can be undone and those losses can't.
+//
+// A replica that has had a slow clock counts as wrong until it has been compared. If clients wrote
+// meanwhile, it is certain to expire their documents early.
 
 // awaitsActive returns a hold if a failover would leave the vbucket only with copies that are known
 // to be wrong. It needs no answer from any node.
@@ -19,11 +22,15 @@ func (c FailoverCase) awaitsActive() *Hold {
 	if !slices.Contains(c.FailedOver, active) || len(survivors) == 0 || c.acceptsWrongCopy() {
 		return nil
 	}
-	rest := survivors
+	rest, slow := survivors, []string(nil)
 	if !c.Finding.IsDamaged(active) { // otherwise waiting gains nothing
 		rest = slices.DeleteFunc(slices.Clone(rest), c.Finding.IsDamaged)
+		slow = lists.Keep(rest, c.Finding.HadSlowClock)
+		rest = lists.Exclude(rest, slow...)
 	}
 	switch {
+	case len(rest) == 0 && len(slow) > 0:
+		return &Hold{Why: HadSlowClock, Nodes: sorted(slow)}
 	case len(rest) == 0:
 		return &Hold{Why: Damaged, Nodes: sorted(survivors)}
 	case len(lists.Exclude(rest, c.WrongClocks...)) == 0:
@@ -37,7 +44,9 @@ func (c FailoverCase) acceptsWrongCopy() bool { return c.AllowUnsafe || c.Emptie
 
 // isForWrongCopy reports whether a vbucket is held so that no wrong copy becomes active. The hold
 // may be nil.
-func (h *Hold) isForWrongCopy() bool { return h != nil && (h.Why == Damaged || h.Why == WrongClock) }
+func (h *Hold) isForWrongCopy() bool {
+	return h != nil && (h.Why == Damaged || h.Why == WrongClock || h.Why == HadSlowClock)
+}
 
 // hasWrongClock reports whether a node's clock is wrong.
 func (v *view) hasWrongClock(node string) bool { return slices.Contains(v.wrongClocks, node) }

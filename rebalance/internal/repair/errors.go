@@ -37,8 +37,11 @@ func holdError(bucket string, vb uint16, h *Hold) error {
 		return fmt.Errorf("vb %d waits for its active: its copies on %s are damaged, and without --allow-unsafe, %w",
 			vb, strings.Join(h.Nodes, ", "), cluster.ErrWrongCopy)
 	case WrongClock:
-		return fmt.Errorf("vb %d waits until the clock of %s is corrected, because %w",
+		return fmt.Errorf("vb %d waits until the clock of %s is corrected: its copy would expire documents at the wrong time, and %w",
 			vb, strings.Join(h.Nodes, ", "), cluster.ErrWrongCopy)
+	case HadSlowClock:
+		return fmt.Errorf("vb %d waits for its active: its copies on %s may expire documents early because of a slow clock, "+
+			"and without --allow-unsafe, %w", vb, strings.Join(h.Nodes, ", "), cluster.ErrWrongCopy)
 	case NoData:
 		return &cluster.NoData{VB: vb}
 	case StillFed:

@@ -354,7 +354,7 @@ func (f *failover) addToResult(d FailoverDecision) {
 		f.result.Lost = append(f.result.Lost, d.VB)
 	case d.Promoted:
 		f.result.Promoted[d.VB] = d.Chain.Active()
-		if !f.found[d.VB].IsGood(d.Chain.Active()) {
+		if !f.found[d.VB].IsFit(d.Chain.Active()) {
 			f.result.InDoubt = append(f.result.InDoubt, d.VB)
 		}
 	default:

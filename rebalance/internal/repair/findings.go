@@ -20,29 +20,38 @@ func (r *run) readFindings(ctx context.Context) (err error) {
 
 // updateFindings brings the bucket's [findings.Finding] records in line with the copies that the
 // nodes have reported, and keeps the result in r.found. If a vanished copy may have been the only
-// intact one, it records a possible loss of data.
+// intact one, or a copy has become active after its clock was slow, it records a possible loss.
 //
 // Call it before creating any copy. Otherwise a new copy would be mistaken for the vanished one on
 // the same node.
 func (r *run) updateFindings(ctx context.Context, answers map[string]workercmd.Copies) error {
 	err := r.Findings.Update(ctx, r.doc, func(found findings.Bucket) error {
 		r.found = found
-		loss := cluster.PossibleLoss{Since: cluster.Unwatched, Reason: "a copy is gone that may have been the only intact one"}
+		gone := cluster.PossibleLoss{Since: cluster.Unwatched, Reason: "a copy is gone that may have been the only intact one"}
+		early := cluster.PossibleLoss{Since: cluster.Unwatched, Reason: "a slow clock may have shortened the expiries in the new active"}
 		for _, vb := range slices.Sorted(maps.Keys(found)) {
 			rest, isLoss := found[vb].Without(r.doc.Map[vb], func(node string) bool {
 				answer, hasAnswered := answers[node]
 				return hasAnswered && answer.Copies[vb].HighSeqno == 0
 			})
 			rest = rest.WithNewCopies(r.doc.Map[vb], func(node string) bool { return answers[node].Copies[vb].Complete > 0 })
-			found[vb] = rest.WithOldCopies(r.doc.Map[vb], r.holdersOutside(vb, answers))
+			rest = rest.WithOldCopies(r.doc.Map[vb], r.holdersOutside(vb, answers))
 			if isLoss {
-				loss.VBuckets = append(loss.VBuckets, vb)
+				gone.VBuckets = append(gone.VBuckets, vb)
+			}
+			if found[vb], isLoss = rest.WithoutSlowActive(r.doc.Map[vb]); isLoss {
+				early.VBuckets = append(early.VBuckets, vb)
 			}
 		}
-		if loss.VBuckets == nil {
-			return nil
+		for _, loss := range []cluster.PossibleLoss{gone, early} {
+			if loss.VBuckets == nil {
+				continue
+			}
+			if err := r.Lose(ctx, r.doc, loss); err != nil {
+				return err
+			}
 		}
-		return r.Lose(ctx, r.doc, loss)
+		return nil
 	})
 	if errors.Is(err, findings.ErrNotStored) {
 		// Even if they couldn't be stored, the changed findings still apply in this manager. The

@@ -47,7 +47,7 @@ func (p *poll) readClocks(ctx context.Context) {
 func (r *Repairer) withWrongCopies(ctx context.Context, bucket string, c FailoverCase) FailoverCase {
 	if r.Health != nil {
 		c.WrongClocks = r.Health.WrongClocks()
-		isConcerned := c.Finding.IsOpen() || len(c.WrongClocks) > 0
+		isConcerned := c.Finding.IsOpen() || len(c.WrongClocks)+len(c.Finding.SlowClocks) > 0
 		c.HasNoDisk = isConcerned && r.Health.HasExited(c.Chain.Active()) && r.MayBeEphemeral != nil && r.MayBeEphemeral(ctx, bucket)
 	}
 	return c
