@@ -189,6 +189,7 @@ func (pl Planner) RollingPlan(work Rolling) *Plan {
 		}
 	}
 	if r.Package != "" {
+		r.checkInstalled(done)
 		r.checkNeighbours(pl.Hosts)
 		r.checkRelease(pl.Hosts[0])
 		mark := r.mark("store") // a later attempt would back up a store that the new release has changed

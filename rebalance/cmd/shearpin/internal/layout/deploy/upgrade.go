@@ -6,6 +6,17 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/layout"
 )
 
+// checkInstalled adds steps that stop the plan if one of the hosts that an earlier run has finished
+// no longer has the package, as after a rollback by hand. The plan would skip that host, and yet
+// report that all machines are done.
+func (r *roller) checkInstalled(done []layout.Host) {
+	for _, h := range done {
+		r.require("Check that "+h.Name+" still has the package", on(h, "is_installed").reading(locally("cat", shellPath(r.Package))),
+			"An earlier run has finished "+h.Name+". If it has got another package since, begin again. First run: "+
+				layout.CommandLine("restart --abandon"))
+	}
+}
+
 // checkNeighbours adds a step that stops the plan if the package's release is more than one apart
 // from the release on any machine. The two would run together during the upgrade, and only
 // neighbouring releases understand each other.

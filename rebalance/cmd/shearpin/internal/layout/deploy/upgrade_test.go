@@ -2,6 +2,7 @@ package deploy
 
 import (
 	"os"
+	"slices"
 	"strings"
 	"testing"
 
@@ -59,5 +60,30 @@ func TestAReleaseThatRefusesTheConfigurationIsNotInstalled(t *testing.T) {
 		assert.Equal(t, refused, strings.Contains(output, "new_key"), "%s: %s", commands, output)
 		_, err = os.Stat("installed")
 		assert.Equal(t, refused, err != nil, commands)
+	}
+}
+
+func TestAnUpgradeSkipsNoMachineThatWasRolledBackByHand(t *testing.T) {
+	long.Only(t)
+	fakePrograms(t, map[string]string{
+		"shearpin": "echo 1.3",
+		"packed":   "echo 1.4",
+		"dpkg-deb": `case $1 in
+			--field) echo shearpin ;;
+			--extract) mkdir -p "$3/usr/bin"; cp "$(command -v "$PACKED")" "$3/usr/bin/shearpin"; esac`,
+	})
+	work := Rolling{Package: "new.deb"}
+	work.Marks = []string{work.mark("n1.done")}
+	p := For(fourHosts(), "cluster").RollingPlan(work)
+	p.Steps = slices.DeleteFunc(p.Steps, func(s Step) bool { return !strings.Contains(s.Name, "still has the package") })
+	require.Len(t, p.Steps, 1)
+	assert.Equal(t, "b", p.Steps[0].On)
+	p.Steps[0].Command = locally(`(eval "$(machine_functions)"; records=records;`, p.Steps[0].Run+")")
+	for packed, refused := range map[string]bool{"shearpin": false, "packed": true} {
+		t.Chdir(t.TempDir())
+		t.Setenv("PACKED", packed)
+		output, err := runPlan(t, p)
+		assert.Equal(t, refused, err != nil, output)
+		assert.Equal(t, refused, strings.Contains(output, "shearpin machines restart --abandon"), output)
 	}
 }

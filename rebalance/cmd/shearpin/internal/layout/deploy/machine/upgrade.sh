@@ -19,6 +19,12 @@ package_release() {
   release_of "$files/root/usr/bin/shearpin"
 }
 
+is_installed() {
+  receive_package
+  dpkg-deb --extract "$package" "$files/root"
+  cmp -s "$files/root/usr/bin/shearpin" "$(command -v shearpin)" || fail "The installed program is not the package's."
+}
+
 # may_follow A B succeeds if release B is A, or the next one. Only a table could say which minor
 # release was the last before a new major one, so X.0 may follow any of them.
 may_follow() {
