@@ -143,3 +143,7 @@ func (m repairMaps) Claim(ctx context.Context, bucket string, epoch uint64) erro
 func (m repairMaps) Publish(ctx context.Context, bucket string) {
 	m.TryPublish(ctx, bucket, m.parts.Log.With("part", "failover", "bucket", bucket))
 }
+
+func (m repairMaps) PublishTo(ctx context.Context, bucket, node string) error {
+	return m.Publisher.PublishTo(ctx, bucket, node)
+}

@@ -139,6 +139,21 @@ func (p *Publisher) Publish(ctx context.Context, bucket string) error {
 	return err
 }
 
+// PublishTo sends a bucket's map to one of its servers now. Unlike [Publisher.Publish], it doesn't
+// wait for the other nodes, and isn't repeated after a failure.
+func (p *Publisher) PublishTo(ctx context.Context, bucket, node string) error {
+	done, err := p.Locks.Take(ctx, bucket, node)
+	if err != nil {
+		return err
+	}
+	defer done()
+	ready, err := p.read(ctx, bucket)
+	if err != nil {
+		return err
+	}
+	return p.deliver(ctx, target{bucket, node}, false, ready)
+}
+
 // Config returns the current configuration of bucket, or the list of nodes if bucket is [NodeList].
 func (p *Publisher) Config(ctx context.Context, bucket string) ([]byte, error) {
 	ready, err := p.read(ctx, bucket)

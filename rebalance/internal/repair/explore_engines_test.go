@@ -316,7 +316,8 @@ func (m modelMaps) Gaps(context.Context, string) ([]byte, error) {
 func (modelMaps) Check(context.Context, store.BucketDoc, map[string]workercmd.Copies) error {
 	return nil
 }
-func (m modelMaps) NextEpoch(context.Context) (uint64, error) { return m.epoch, nil }
-func (modelMaps) Claim(context.Context, string, uint64) error { return nil }
-func (modelMaps) Changed(string)                              {}
-func (modelMaps) Publish(context.Context, string)             {}
+func (m modelMaps) NextEpoch(context.Context) (uint64, error)     { return m.epoch, nil }
+func (modelMaps) Claim(context.Context, string, uint64) error     { return nil }
+func (modelMaps) PublishTo(context.Context, string, string) error { return nil }
+func (modelMaps) Changed(string)                                  {}
+func (modelMaps) Publish(context.Context, string)                 {}

@@ -222,6 +222,7 @@ func (f *failover) replace(ctx context.Context) {
 	// answering.
 	f.ready, _ = f.sendAll(ctx, f.Limits.Query, f.ready, "ending streams", workercmd.EndStreams{Token: f.token, Producers: f.nodes})
 	l := f.poll(ctx, f.ready)
+	f.warnSurvivors(ctx, l)
 	f.responsive = slices.Sorted(maps.Keys(l.answers))
 	if !f.check(f.observe(ctx, l.asked, l.answers)) || !f.check(f.dismiss(ctx, l)) || !f.check(f.recordTakenOver(ctx, l)) {
 		return

@@ -94,3 +94,34 @@ func TestTakeoversByAnUnreachableNodeEndBeforeTheSurvivorsArePolled(t *testing.T
 		})
 	}
 }
+
+// refusingMaps can't be published to n2.
+type refusingMaps struct{ currentMaps }
+
+func (refusingMaps) PublishTo(_ context.Context, _, node string) error {
+	if node == "n2" {
+		return errors.New("no answer")
+	}
+	return nil
+}
+
+// Such a replica would show the agent of the failed-over node no sign of the failover.
+func TestAReplicaThatLacksTheFailoversMapIsNotPromoted(t *testing.T) {
+	for name, c := range map[string]struct {
+		unreachable []string
+		risk        Risk
+		counts      bool
+	}{
+		"the failed-over node is unreachable": {[]string{"n3"}, RiskNothing, false},
+		"its worker has been stopped":         {nil, RiskNothing, true},
+		"any loss is accepted":                {[]string{"n3"}, RiskAll, true},
+	} {
+		f := New(Env{Maps: refusingMaps{}}).failover("orders", []string{"n3"}, c.risk)
+		f.unreachable = c.unreachable
+		p := f.pollOf(time.Time{}, map[string]workercmd.Copies{"n1": {}, "n2": {}})
+		f.warnSurvivors(t.Context(), p)
+		assert.True(t, p.hasAnswered("n1"), name)
+		assert.Equal(t, c.counts, p.hasAnswered("n2"), name)
+		assert.Equal(t, c.counts, len(f.run.result.Problems) == 0, name)
+	}
+}

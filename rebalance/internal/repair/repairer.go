@@ -123,6 +123,8 @@ type Maps interface {
 	// now, and returns when the sending has succeeded or failed.
 	Changed(bucket string)
 	Publish(ctx context.Context, bucket string)
+	// PublishTo sends the map to one node, and waits for no other.
+	PublishTo(ctx context.Context, bucket, node string) error
 	// Gaps returns the stored record of a bucket's [insync.Tracker], or nil if there is none.
 	// KeepGaps stores that record, or deletes it if the value is nil.
 	Gaps(ctx context.Context, bucket string) ([]byte, error)
