@@ -237,6 +237,9 @@ func (ms *Members) Directory() wire.Directory {
 	d := wire.Directory{Revision: ms.revision, Nodes: make([]wire.DirectoryNode, len(ms.list))}
 	for i, m := range ms.list {
 		d.Nodes[i] = wire.DirectoryNode{Name: m.Name, Addr: m.SystemAddr()}
+		if m.Addr != d.Nodes[i].Addr {
+			d.Nodes[i].ClientAddr = m.Addr
+		}
 	}
 	return d
 }

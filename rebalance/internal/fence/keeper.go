@@ -4,7 +4,7 @@
 // The leader can't reach such a node, so the node's agent has to act alone: it fences the node, by
 // setting its actives to dead. The leader arms the fences for as long as an automatic failover is
 // possible. When a fenced node is reachable again, the leader lifts the fence from the vbuckets
-// that haven't been failed over.
+// that haven't been failed over. While no manager leads, the agent does that itself if it can.
 //
 // Lifting a fence only undoes it, and needs no epoch. So it doesn't wait for the orchestrator, and
 // also happens while the janitor may not run: in a maintenance window, during a rebalance, and in a

@@ -19,8 +19,8 @@ import (
 )
 
 // fence keeps a node from serving clients while it is cut off, because the other nodes may have
-// failed it over, and would then discard its writes. It sets the node's actives to dead, and only a
-// leader makes them active again: see package fence for the leader's part.
+// failed it over, and would then discard its writes. It sets the node's actives to dead. Normally a
+// leader makes them active again: see package fence. Without one, [fence.liftAlone] does.
 //
 // Its methods may be called from any goroutine.
 type fence struct {
@@ -51,10 +51,15 @@ func (f *fence) start(c *actors.Context, leaderSilence func() time.Duration) {
 	})
 }
 
-// fenceTimeout limits one attempt to stop or revive the actives of a bucket.
-const fenceTimeout = 5 * time.Second
+const (
+	// fenceTimeout limits one attempt to stop or revive the actives of a bucket.
+	fenceTimeout = 5 * time.Second
+	// witnessTimeout limits the questions to other nodes before [fence.liftAlone].
+	witnessTimeout = 2 * time.Second
+)
 
-// watch fences the node whenever it is cut off, until ctx ends.
+// watch fences the node whenever it is cut off, and lifts the fence if no leader does so
+// afterwards. It runs until ctx ends.
 func (f *fence) watch(ctx context.Context, leaderSilence func() time.Duration) {
 	var m fenceMachine
 	for wait := time.Duration(0); timing.Sleep(ctx, wait); {
@@ -66,8 +71,12 @@ func (f *fence) watch(ctx context.Context, leaderSilence func() time.Duration) {
 		began := timing.BootTime()
 		r := f.probe(ctx, record.Arm.Nodes, m.probeTimeout())
 		r.took, r.leaderSilence = timing.BootTime().Sub(began), leaderSilence()
-		if m.handleRound(r) {
+		switch m.handleRound(r) {
+		case fenceNode:
 			f.stopAll(ctx, record.Arm.Buckets, r)
+		case liftFence:
+			f.liftAlone(ctx, record.Arm.Nodes)
+		case keepState:
 		}
 		wait = roundInterval - r.took
 	}

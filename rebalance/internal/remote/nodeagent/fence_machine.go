@@ -18,14 +18,34 @@ const (
 	// roundInterval is the shortest time between the starts of two rounds. A round that overruns
 	// its timeout by as much shows that the agent wasn't running.
 	roundInterval = time.Second
+	// liftDelay is how long a fenced node must have reached the others again before its agent lifts
+	// the fence without a leader, and the time between two attempts. By then, a failover that was
+	// decided during the cut has sent the other nodes its map.
+	liftDelay = 10 * time.Second
 )
 
-// fenceMachine decides when an agent that has lost the leader fences its node.
+// A fenceStep is what an agent does after a [round].
+type fenceStep uint8
+
+const (
+	keepState fenceStep = iota
+	fenceNode
+	liftFence
+)
+
+// fenceMachine decides when an agent that has lost the leader fences its node, and when it tries to
+// lift that fence.
 type fenceMachine struct {
 	// after is the delay of an automatic failover.
 	after time.Duration
 	// rounds counts the latest rounds in a row in which most other nodes were silent.
 	rounds int
+	// liftAt is the silence of the leader at which the agent next tries to lift the fence. It is 0
+	// unless the agent has fenced the node and heard no leader since, because a leader may have had
+	// a reason to leave the fence in place.
+	liftAt time.Duration
+	// leaderSilence is that of the last round.
+	leaderSilence time.Duration
 }
 
 // A round is one attempt to reach all other nodes.
@@ -53,20 +73,33 @@ func (m *fenceMachine) untilRound(isArmed bool, leaderSilence time.Duration) tim
 	if isArmed && leaderSilence >= suspicionDelay {
 		return 0
 	}
-	m.rounds = 0
+	m.rounds, m.liftAt = 0, 0
 	if !isArmed {
 		return roundInterval
 	}
 	return suspicionDelay - leaderSilence
 }
 
-// handleRound takes the result of a round, and reports whether the node must be fenced now.
-func (m *fenceMachine) handleRound(r round) bool {
-	wasFrozen := r.took > m.probeTimeout()+roundInterval
-	if wasFrozen || 2*r.silent <= r.others {
-		m.rounds = 0
-		return false
+// handleRound takes the result of a round, and returns what the agent must do now.
+func (m *fenceMachine) handleRound(r round) fenceStep {
+	if r.leaderSilence < m.leaderSilence { // a heartbeat has arrived since the last round
+		m.liftAt = 0
 	}
-	m.rounds++
-	return m.rounds >= silentRounds && r.leaderSilence >= m.delay()
+	m.leaderSilence = r.leaderSilence
+	wasFrozen, isCutOff := r.took > m.probeTimeout()+roundInterval, 2*r.silent > r.others
+	if m.rounds++; wasFrozen || !isCutOff {
+		m.rounds = 0
+	}
+	switch {
+	case m.rounds >= silentRounds && r.leaderSilence >= m.delay():
+		m.liftAt = r.leaderSilence + liftDelay
+		return fenceNode
+	case m.liftAt == 0:
+	case wasFrozen || isCutOff:
+		m.liftAt = r.leaderSilence + liftDelay
+	case r.leaderSilence >= m.liftAt:
+		m.liftAt = r.leaderSilence + liftDelay
+		return liftFence
+	}
+	return keepState
 }

@@ -14,7 +14,7 @@ func fencedAfter(after time.Duration, next func(timeout time.Duration) round) ti
 	for now := m.untilRound(true, 0); now < time.Minute; {
 		r := next(m.probeTimeout())
 		r.leaderSilence = now + r.took
-		if m.handleRound(r) {
+		if m.handleRound(r) == fenceNode {
 			return r.leaderSilence
 		}
 		now += max(r.took, roundInterval)
@@ -60,8 +60,39 @@ func TestAFrozenAgentDoesNotFence(t *testing.T) {
 
 func TestRoundsFromBeforeAHeartbeatDontCount(t *testing.T) {
 	m, silent := fenceMachine{}, round{others: 2, silent: 2, leaderSilence: time.Minute}
-	assert.False(t, m.handleRound(silent))
+	assert.Equal(t, keepState, m.handleRound(silent))
 	assert.Positive(t, m.untilRound(true, 0))
-	assert.False(t, m.handleRound(silent))
+	assert.Equal(t, keepState, m.handleRound(silent))
 	assert.Positive(t, m.untilRound(false, time.Minute), "the fence isn't armed")
+}
+
+// Each character of a story is a round of one second. The node is cut off (x), reaches the others
+// (.), or reaches them after its agent was frozen (z). A heartbeat (h) is from the leader.
+func TestAnAgentOnlyLiftsItsOwnFenceAfterTenQuietSeconds(t *testing.T) {
+	for story, want := range map[string][]int{
+		"xxxxxx.....................": {15, 25},
+		"xxxxxx.....x...............": {21},
+		"xxxxxx.....z...............": {21},
+		"xxxxxx.h...................": nil,
+		"x..........................": nil,
+	} {
+		var m fenceMachine
+		var lifts []int
+		silence := suspicionDelay
+		for i, what := range story {
+			r := round{others: 2}
+			switch silence += time.Second; what {
+			case 'x':
+				r.silent = 2
+			case 'z':
+				r.took = time.Minute
+			case 'h':
+				silence = 0
+			}
+			if r.leaderSilence = silence; m.handleRound(r) == liftFence {
+				lifts = append(lifts, i)
+			}
+		}
+		assert.Equal(t, want, lifts, story)
+	}
 }

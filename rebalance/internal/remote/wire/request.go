@@ -281,6 +281,8 @@ type Directory struct {
 type DirectoryNode struct {
 	Name string `json:"name"`
 	Addr string `json:"addr"`
+	// ClientAddr is the node's address in the buckets' maps, if that isn't Addr.
+	ClientAddr string `json:"client_addr,omitempty"`
 }
 
 // Start starts the replications and the worker of a bucket. If they are already
