@@ -35,20 +35,19 @@ func IsDiskFull(err error) bool {
 	return errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT)
 }
 
-// isFull reports whether the disk is known to have no room for users other than root.
-func (f Folder) isFull() bool {
-	disk := hoststat.New(string(f)).Disk("")
-	return disk.Size > 0 && disk.Free < minFree
-}
+// HasNoRoom reports whether a disk is known to be full for users other than root.
+func HasNoRoom(disk hoststat.Space) bool { return disk.Size > 0 && disk.Free < minFree }
+
+func (f Folder) isFull() bool { return HasNoRoom(hoststat.New(string(f)).Disk("")) }
 
 func (*memory) isFull() bool { return false }
 
-// ShouldKill reports whether the engine would hang in a clean stop, because it can't write to its
-// disk, and may be killed without loss. Call it after a successful [Call.Ask], whose answer has the
-// leader's view.
+// ShouldKill reports whether the engine would hang in a clean stop, because it can't write a
+// bucket's files, and may be killed without loss. Call it after a successful [Call.Ask]. The leader's
+// answer decides, because the buckets may be on other disks than the folder.
 func (f Folder) ShouldKill() bool {
 	answer := get[delivery](f, AnswerFile)
-	return answer.IsExpendable && (answer.CannotFlush || f.isFull())
+	return answer.IsExpendable && answer.CannotFlush
 }
 
 // writeTo opens a file for writing with further flags, and writes to it. The caller may be root, so

@@ -44,8 +44,8 @@ type Answer struct {
 	// Problem is only set in a final answer. It says why the node hasn't left all its buckets, or
 	// why the cluster can't spare the machine now.
 	Problem string `json:"problem,omitempty"`
-	// CannotFlush is only set in a final answer. It means that the engine is unable to write to its
-	// disk, and so would hang in a clean stop.
+	// CannotFlush is only set in a final answer. It means that the engine is unable to write a
+	// bucket's files, and so would hang in a clean stop.
 	CannotFlush bool `json:"cannot_flush,omitempty"`
 	// IsExpendable is only set in a final answer. It means that the engine has no change that the
 	// other nodes lack.

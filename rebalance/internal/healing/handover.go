@@ -102,8 +102,9 @@ func (s *Service) release(ctx context.Context, f *facts, r release) error {
 	log := s.Log.With("part", Name, "node", r.node.Name)
 	a := handover.Answer{
 		ID: r.node.Machine.Stop.ID, Kind: r.node.Machine.Stop.Kind, Final: true,
-		CannotFlush: r.node.cannotFlush(), IsExpendable: r.problem == nil && f.isExpendable(r.node.Name),
+		IsExpendable: r.problem == nil && f.isExpendable(r.node.Name),
 	}
+	a.CannotFlush = r.node.cannotFlush() || (a.IsExpendable && s.hasFullDisk(ctx, f, r.node))
 	if r.problem != nil {
 		a.Problem = r.problem.Error()
 	}
