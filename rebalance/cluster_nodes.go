@@ -48,7 +48,7 @@ func (c *Cluster) AddNode(ctx context.Context, node Node) error {
 // fails:
 //
 //   - with [ErrLossNotAllowed] if those changes can't be saved, for example because the node is
-//     down, or if the node may have the data of lost vbuckets;
+//     down and not [Member].Drained, or if the node may have the data of lost vbuckets;
 //   - with a *[NodeInUseError] while a bucket needs the node;
 //   - with [ErrCopiesInDoubt] if the node may have the only intact copy of a vbucket;
 //   - with [ErrUnknownNode] if there is no such node;

@@ -4,10 +4,12 @@ import (
 	"context"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/shearpin/shearpin/actors/actortest"
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance/internal/planner"
 	"github.com/shearpin/shearpin/rebalance/store"
@@ -173,4 +175,58 @@ func TestAGracefulFailoverThatIsStoppedAtAnyPoint(t *testing.T) {
 	}
 	assert.Positive(t, outcomes[Stopped])
 	assert.Positive(t, outcomes[Complete])
+}
+
+func TestRemovingANodeThatIsOffAfterAGracefulFailover(t *testing.T) {
+	drain := func(fc *fakeCluster) {
+		fc.world.write(50)
+		require.NoError(fc.t, fc.reportOf(fc.startGracefulFailover("n0")).Err)
+	}
+	for name, test := range map[string]struct {
+		story func(fc *fakeCluster)
+		want  error
+	}{
+		"needs no consent": {story: drain},
+		"needs none under the next manager": {story: func(fc *fakeCluster) {
+			drain(fc)
+			fc.replaceManager()
+		}},
+		"needs it if the others hadn't persisted its writes": {want: ErrLossNotAllowed, story: func(fc *fakeCluster) {
+			fc.world.mu.Lock()
+			fc.world.nodes["n1"].isDiskSlow = true
+			fc.world.mu.Unlock()
+			drain(fc)
+		}},
+		"needs it if the node had kept a diverged copy": {want: ErrLossNotAllowed, story: func(fc *fakeCluster) {
+			fc.world.takeDownForFailover("n0")
+			fc.diverge("n0")
+			require.NoError(fc.t, fc.failOver(failoverOf("n0")).Err)
+			fc.world.setDown("n0", false)
+			require.NoError(fc.t, fc.janitor().Problem())
+			fc.addBack("n0")
+			require.NoError(fc.t, fc.cluster.RemoveNode(fc.t.Context(), "n3"))
+			require.ErrorAs(fc.t, fc.rebalanceAll().Err, new(*DivergedCopies))
+			drain(fc)
+		}},
+		"needs it while an active is down": {want: ErrLossNotAllowed, story: func(fc *fakeCluster) {
+			drain(fc)
+			fc.world.setDown("n1", true)
+		}},
+		"needs it after an add-back and a hard failover": {want: ErrLossNotAllowed, story: func(fc *fakeCluster) {
+			drain(fc)
+			fc.addBack("n0")
+			require.NoError(fc.t, fc.rebalanceAll().Err)
+			fc.world.takeDownForFailover("n0")
+			require.NoError(fc.t, fc.failOver(failoverOf("n0")).Err)
+		}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
+				test.story(fc)
+				fc.world.setDown("n0", true)
+				actortest.Elapse(time.Minute)
+				require.ErrorIs(t, fc.cluster.RemoveNode(t.Context(), "n0"), test.want)
+			})
+		})
+	}
 }

@@ -78,8 +78,10 @@ type fakeNode struct {
 	config   []byte
 	copies   map[uint16]*fakeCopy
 	// behind says that its replicas are inside a snapshot.
-	behind   bool
-	revision int64
+	behind bool
+	// isDiskSlow says that the last change of each replica is not persisted.
+	isDiskSlow bool
+	revision   int64
 	// list is the configuration for clients that have selected no bucket, and listRevision its
 	// revision.
 	list         string
@@ -429,6 +431,10 @@ func (k *fakeKV) VBuckets(ctx context.Context) (map[uint16]kv.VBucketInfo, error
 		}
 		if info := infos[vb]; k.world.sized {
 			info.DiskBytes = c.high * documentBytes
+			infos[vb] = info
+		}
+		if info := infos[vb]; k.world.nodes[k.node].isDiskSlow && c.state == mcbp.VBucketReplica {
+			info.PersistedSeqno--
 			infos[vb] = info
 		}
 		if k.world.nodes[k.node].behind && c.state == mcbp.VBucketReplica {

@@ -55,6 +55,9 @@ type Member struct {
 	// that their actives lack. It is set by adding the node back with the option
 	// rebalance.DiscardDiverged, and lasts until the node has been rebalanced.
 	DiscardDiverged bool `json:"discard_diverged,omitempty"`
+	// Drained means that the node was failed over gracefully, and that the other nodes have
+	// persisted all its writes. It lasts until the node is added back.
+	Drained bool `json:"drained,omitempty"`
 }
 
 // NotActiveError means that a failed-over node cannot be given data.

@@ -97,7 +97,10 @@ func isDown(status client.Status, name string) bool {
 // lets the command stop before it has changed anything.
 func (c *nodesRetireCommand) refusal(status client.Status, next retirement) error {
 	isPersistent := func(b rebalance.BucketStatus) bool { return b.Kind != rebalance.Ephemeral }
-	down := lists.Keep(slices.Concat(next.failOver, next.remove), func(name string) bool { return isDown(status, name) })
+	down := lists.Keep(slices.Concat(next.failOver, next.remove), func(name string) bool {
+		isDrained := slices.ContainsFunc(status.Members, func(m rebalance.Member) bool { return m.Name == name && m.Drained })
+		return isDown(status, name) && !isDrained
+	})
 	switch {
 	case c.AllowLoss:
 	case next.remove != nil && hasLostVBuckets(status):

@@ -8,6 +8,7 @@ import (
 	"github.com/stretchr/testify/assert"
 
 	"github.com/shearpin/shearpin/rebalance"
+	"github.com/shearpin/shearpin/rebalance/client"
 )
 
 func TestTheNextStepOfARetirementFollowsFromTheStatus(t *testing.T) {
@@ -51,4 +52,16 @@ func TestTheNextStepOfARetirementFollowsFromTheStatus(t *testing.T) {
 		}
 		assert.Equal(t, want, nextRetirement(status, both, now), states)
 	}
+}
+
+func TestRetiringADrainedNodeThatIsDownNeedsNoFlag(t *testing.T) {
+	var status client.Status
+	status.Buckets = make([]rebalance.BucketStatus, 1)
+	status.Members = []rebalance.Member{{Node: rebalance.Node{Name: "a"}, Membership: rebalance.FailedOver}}
+	status.Nodes = []rebalance.NodeStatus{{Node: "a", State: rebalance.NodeDown, Problem: rebalance.NodeRefused}}
+	var command nodesRetireCommand
+	next := retirement{remove: []string{"a"}}
+	assert.ErrorIs(t, command.refusal(status, next), rebalance.ErrLossNotAllowed)
+	status.Members[0].Drained = true
+	assert.NoError(t, command.refusal(status, next))
 }

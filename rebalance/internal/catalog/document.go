@@ -35,6 +35,7 @@ const (
 //     perhaps with consent to a loss. Its nodes stay failed over until they are added back.
 //   - Discarded and each member's DiscardDiverged were consent to delete the copies of that time,
 //     not those that have diverged since.
+//   - Each member's Drained may be from an earlier failover than the member's last.
 //   - Restoring and RestoreBegan would advise and allow restoring a backup into buckets that are in
 //     use by now.
 //
@@ -111,6 +112,7 @@ func (d *ClusterDocument) AfterRestore() {
 	d.Restoring, d.RestoreBegan = cluster.Restoring{}, time.Time{}
 	for i := range d.Members {
 		d.Discard(i, false)
+		d.Members[i].Drained = false
 	}
 }
 
@@ -199,6 +201,9 @@ func (ms *Members) Change(ctx context.Context, edit func(doc *ClusterDocument) e
 		edited := doc.clone()
 		if err := edit(edited); err != nil {
 			return err
+		}
+		for i, member := range edited.Members { // however a member returns, it gets new writes
+			edited.Members[i].Drained = member.Drained && member.Membership == cluster.FailedOver
 		}
 		if revision == 0 || !reflect.DeepEqual(doc, edited) {
 			revision, err = WriteJSON(ctx, ms.store, ClusterKey, edited, revision)

@@ -357,7 +357,10 @@ func (in *Inspector) plans(ctx context.Context, docs []store.BucketDoc, returns 
 		keep = nil
 	}
 	way := advice.Leaving(l.Nodes, keep, buckets)
-	down := lists.Keep(failedOver, func(name string) bool { return in.Health.Node(name).State == cluster.NodeDown })
+	down := lists.Keep(failedOver, func(name string) bool {
+		isDrained := slices.ContainsFunc(in.Members.Latest().Members, func(m cluster.Member) bool { return m.Name == name && m.Drained })
+		return in.Health.Node(name).State == cluster.NodeDown && !isDrained
+	})
 	if l.Remove && len(down) > 0 {
 		way = advice.LeavingDown(l.Nodes, down, buckets)
 	}

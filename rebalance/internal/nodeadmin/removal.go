@@ -104,12 +104,23 @@ func (a *Admin) saveOldCopies(ctx context.Context, name string, removal cluster.
 	return nil
 }
 
+// isDrained reports whether a node has left all its writes to the other nodes in a graceful
+// failover, and a new poll shows that those nodes still serve the bucket without a known loss.
+func (a *Admin) isDrained(ctx context.Context, doc store.BucketDoc, name string) bool {
+	member, _ := a.Members.Member(name)
+	if !member.Drained || catalog.Lost(doc) != nil || a.Failovers.Repairer.Watch(ctx, doc) != nil {
+		return false
+	}
+	safety, err := a.Failovers.Repairer.Safety(ctx, doc, func(string) bool { return true })
+	return err == nil && len(safety.Unpolled) == 0 && len(safety.Losses) == 0 && safety.Dead == 0
+}
+
 // saveBucket saves a node's diverged changes to a bucket, and its whole copies of lost vbuckets.
 func (a *Admin) saveBucket(ctx context.Context, doc store.BucketDoc, name string) error {
-	if node := a.Planner.Health.Node(name); node.Gone() {
-		return fmt.Errorf("it is down (%s)", node.Reason)
-	}
-	if err := a.Janitor.Load(ctx, name, []store.BucketDoc{doc}); err != nil {
+	if err := a.load(ctx, doc, name); err != nil {
+		if a.isDrained(ctx, doc, name) {
+			return nil
+		}
 		return err
 	}
 	err := a.Janitor.SaveDiverged(ctx, doc, name)
@@ -117,6 +128,13 @@ func (a *Admin) saveBucket(ctx context.Context, doc store.BucketDoc, name string
 		err = errors.Join(err, a.Janitor.SaveDiverged(ctx, doc, name, lost...))
 	}
 	return err
+}
+
+func (a *Admin) load(ctx context.Context, doc store.BucketDoc, name string) error {
+	if node := a.Planner.Health.Node(name); node.Gone() {
+		return fmt.Errorf("it is down (%s)", node.Reason)
+	}
+	return a.Janitor.Load(ctx, name, []store.BucketDoc{doc})
 }
 
 // removeNode removes a node from the cluster. No other operation may be running. It calls save once

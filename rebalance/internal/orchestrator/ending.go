@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/shearpin/shearpin/actors"
@@ -11,6 +12,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
 	"github.com/shearpin/shearpin/rebalance/internal/progress"
 	"github.com/shearpin/shearpin/rebalance/internal/rebalancer"
+	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
@@ -64,8 +66,27 @@ func (o *orchestrator) beginFailover(c *actors.Context, report cluster.Report) {
 	}
 	o.run.over, o.run.report = true, report
 	request := cluster.FailoverRequest{Nodes: o.run.order.Graceful, Who: report.Who, Reason: report.Reason}
-	o.callers.operations[id] = o.failoverCall(catalog.Requested(request))
+	drained := lists.Keep(request.Nodes, o.hasOnlyReplicas)
+	o.callers.operations[id] = operationCall{failing: request.Nodes, work: func(ctx context.Context) (any, error) {
+		result, err := o.Failovers.Run(ctx, catalog.Requested(request))
+		if err == nil && result.Err == nil {
+			o.Failovers.RecordDrained(ctx, drained)
+		}
+		return result, err
+	}}
 	o.perform(c, effects)
+}
+
+// hasOnlyReplicas reports whether a node whose actives have moved away has no old copies either,
+// which could have changes that their actives lack.
+func (o *orchestrator) hasOnlyReplicas(node string) bool {
+	for _, repair := range o.Snapshot.View().Repairs {
+		if len(repair.Bucket.KeptChanges.On(node)) > 0 {
+			return false
+		}
+	}
+	member, _ := o.Members.Member(node)
+	return member.Membership == cluster.Active && !slices.Contains(o.Members.Latest().RejoiningNodes(), node)
 }
 
 // removeTimeout is the timeout for removing a node, which includes removing the cluster's identity
