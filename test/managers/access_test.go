@@ -105,7 +105,9 @@ func TestANameIsNotReusedWhileANodeAcceptsItsOldPassword(t *testing.T) {
 	require.NoError(t, c.add("shop", "data_reader:orders"))
 	c.diskFull.Store(true)
 	require.NoError(t, c.RemoveUser(t.Context(), "shop"))
-	require.ErrorContains(t, c.add("shop", "data_reader:orders"), "n0 may have connections of the removed user shop")
+	refusal := c.add("shop", "data_reader:orders")
+	require.ErrorContains(t, refusal, "n0 may have connections of the removed user shop")
+	require.ErrorContains(t, refusal, "If n0 is gone for good, removing it from the cluster ends this refusal")
 	require.NoError(t, c.add("new", "data_reader:orders"), "a name that was never used needs no answer")
 
 	c.diskFull.Store(false)

@@ -82,7 +82,8 @@ func (s *Service) checkUnused(ctx context.Context, names []string) error {
 	if len(reused) > 0 && len(failed) > 0 {
 		node := slices.Min(slices.Collect(maps.Keys(failed)))
 		return invalid("%s may have connections of the removed user %s, which would get the new user's roles (%v). "+
-			"Choose another name, or repeat this once that node answers", node, reused[0], failed[node])
+			"Choose another name, or repeat this once that node answers. "+
+			"If %s is gone for good, removing it from the cluster ends this refusal", node, reused[0], failed[node], node)
 	}
 	return context.Cause(ctx)
 }
