@@ -238,6 +238,15 @@ var stories = map[string]func(t *testing.T){
 		c.require("shearpin buckets acknowledge-loss orders")
 		c.healthy()
 	},
+	"a retry is unwanted": func(t *testing.T) {
+		c := newFaultyCluster(t, 3, 3, 1)
+		c.require("echo 'retry: {enabled: true}' >> cluster.yaml; shearpin reload")
+		c.nodes[2].SetDiskRate(kvnode.DiskStalled) // so that moves wait
+		c.require("shearpin rebalance --remove n1 --detach")
+		c.nodes[2].Kill()
+		c.follow(c.awaitOutput("shearpin status", "will be retried"), advice.PendingRetry())
+		assert.NotContains(t, c.awaitOutput("shearpin status", "With n2 down"), "will be retried")
+	},
 	"a full disk has no room for a handover": func(t *testing.T) {
 		c := newFaultyCluster(t, 3, 3, 1)
 		full, err := c.faults.Add(fault.Rule{Match: fault.Match{Node: "n1"}, Do: fault.FullDisk{}})

@@ -39,8 +39,8 @@ func (c *maintenanceOnCommand) run(s streams) int {
 		return api.StartMaintenance(ctx, c.For)
 	}, (*console.Console).Maintenance)
 	if exit == exitComplete && !c.JSON {
-		fmt.Fprintln(s.err, "warning: don't reboot machines or restart engines in this window: "+
-			"they won't hand over, and their vbuckets stay offline until it ends")
+		fmt.Fprintln(s.err, "warning: an engine that stops in this window won't hand over, and its vbuckets stay offline "+
+			"until it is back and the window has ended, or you run the janitor. To reboot one machine at a time, use no window")
 	}
 	return exit
 }

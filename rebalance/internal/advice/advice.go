@@ -318,6 +318,9 @@ func Moving(bucket string, vb uint16) Advice {
 // Paused is for a paused rebalance.
 func Paused() Advice { return Advice{"Resume the rebalance", command("resume")} }
 
+// PendingRetry is for a failed rebalance that the manager will retry.
+func PendingRetry() Advice { return Advice{"To cancel the retry", command("retry cancel")} }
+
 // Unfinished is for a rebalance that ended early.
 func Unfinished() Advice { return Advice{"Continue the rebalance", command("rebalance")} }
 

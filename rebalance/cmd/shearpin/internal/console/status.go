@@ -58,6 +58,7 @@ func (c *Console) Status(whole client.Status) {
 			}
 		}
 	})
+	c.findings(trouble.Retry(s.Retry))
 	c.findings(trouble.ClientProblems(s.ClientProblems))
 	c.Down(s)
 	c.findings(trouble.AutoFailoverActivity(s))

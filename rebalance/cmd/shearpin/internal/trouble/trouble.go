@@ -294,7 +294,13 @@ func (r *Report) rebalance(s cluster.Status) {
 		r.add(findingf(Note, "the cluster is not balanced: a rebalance would move %s", printable.Count(moving, "vbucket")))
 		r.advise(advice.NotBalanced()...)
 	}
-	if s.Retry != nil && s.Retry.State == cluster.RetryPending {
-		r.add(findingf(Note, "the rebalance will be retried automatically at %s", Stamp(s.Retry.At)))
+	r.add(Retry(s.Retry)...)
+}
+
+// Retry announces the retry of a failed rebalance, if one is waiting to start.
+func Retry(retry *cluster.PendingRetry) []Finding {
+	if retry == nil || retry.State != cluster.RetryPending {
+		return nil
 	}
+	return []Finding{findingf(Note, "the rebalance will be retried automatically at %s. %s", Stamp(retry.At), advice.PendingRetry())}
 }
