@@ -68,9 +68,7 @@ func (ap *actorProcess) preparePersistent(c actor.Context) (*journalWriter, erro
 	}
 	name := ap.registeredName()
 	if name == "" {
-		err := fmt.Errorf("the persistent actor %T needs a stable key for its journal: name its process with actors.WithName", c.Actor())
-		ap.abort(err) // an actor that spawns a child may ignore the error
-		return nil, err
+		return nil, ap.forbidJournal(c, chains)
 	}
 	key := strings.Replace(c.Self().Id, ap.id, name, 1)
 	w := &journalWriter{supervisingContext: c.(supervisingContext), owner: ap, key: key, process: ap.process(c.Self())}
@@ -81,6 +79,46 @@ func (ap *actorProcess) preparePersistent(c actor.Context) (*journalWriter, erro
 		ap.warnOfGeneratedKey(c.Actor(), key)
 	}
 	return w, nil
+}
+
+// forbidJournal makes a process without a name fail if one of its actors uses the plugin. Merely
+// embedding the mixin is harmless.
+//
+// If the actor's middleware includes the plugin, the spawn fails. If other middleware wraps the
+// plugin, that only shows when the plugin opens the journal, after the actor has handled Started.
+func (ap *actorProcess) forbidJournal(c actor.Context, chains contextChains) error {
+	refusal := fmt.Errorf("the persistent actor %T needs a stable key for its journal: name its process with actors.WithName", c.Actor())
+	hasPlugin, err := listsPlugin(c)
+	if err != nil {
+		return err
+	}
+	if hasPlugin || mixinIn(reflect.ValueOf(c.Actor())) == nil { // without the mixin, there is no way to tell
+		ap.abort(refusal) // an actor that spawns a child may ignore the error
+		return refusal
+	}
+	receive := *chains.receiver
+	*chains.receiver = func(c actor.ReceiverContext, envelope *actor.MessageEnvelope) {
+		if _, started := envelope.Message.(*actor.Started); started { // a restart produces a new mixin
+			if mixin := mixinIn(reflect.ValueOf(c.Actor())); mixin != nil {
+				provider, _ := providerOf(mixin) // preparePersistent has checked the field
+				*provider = refusingJournal{owner: ap, refusal: refusal}
+			}
+		}
+		receive(c, envelope)
+	}
+	return nil
+}
+
+// refusingJournal is a provider that fails at the plugin's first call, which is Restart.
+type refusingJournal struct {
+	persistence.ProviderState
+	owner   *actorProcess
+	refusal error
+}
+
+func (j refusingJournal) Restart() {
+	j.owner.abort(j.refusal)
+	panic(j.refusal)
 }
 
 // warnOfGeneratedKey logs one warning for each type of actor, so that neither restarts nor a large

@@ -6,6 +6,7 @@ import (
 	"reflect"
 	"runtime"
 	buildinfo "runtime/debug"
+	"slices"
 	"strings"
 	"sync"
 
@@ -41,9 +42,15 @@ func protoVersion() string {
 			}
 		}
 	}
-	f := runtime.FuncForPC(reflect.ValueOf(actor.NewActorSystem).Pointer())
+	return "in " + path.Dir(path.Dir(sourceOf(actor.NewActorSystem)))
+}
+
+// sourceOf returns the file that defines a function. Unlike a closure's name, the file doesn't
+// depend on inlining.
+func sourceOf(function any) string {
+	f := runtime.FuncForPC(reflect.ValueOf(function).Pointer())
 	file, _ := f.FileLine(f.Entry())
-	return "in " + path.Dir(path.Dir(file))
+	return file
 }
 
 // privateField returns a function that reads a nested field of the struct that pointer points to.
@@ -181,6 +188,15 @@ func routerInternals(manager actor.Process) (routerState, *sync.WaitGroup, error
 // providerOf returns the address of the field in which a mixin keeps its provider.
 func providerOf(mixin *persistence.Mixin) (*persistence.ProviderState, error) {
 	return privatePointer[persistence.ProviderState](mixin, "providerState")
+}
+
+// listsPlugin reports whether the persistence plugin is among the middleware in an actor's props.
+func listsPlugin(context actor.Context) (bool, error) {
+	middleware, err := privateField[[]actor.ReceiverMiddleware](context, "props", "receiverMiddleware")
+	if err != nil {
+		return false, err
+	}
+	return slices.ContainsFunc(middleware(), func(m actor.ReceiverMiddleware) bool { return sourceOf(m) == sourceOf(persistence.Using) }), nil
 }
 
 // mixinIn returns the persistence.Mixin that v embeds at any depth, or nil.

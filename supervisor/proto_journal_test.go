@@ -54,6 +54,39 @@ func TestAProcessWithoutANameFailsIfItSpawnsAPersistentChildLater(t *testing.T) 
 	})
 }
 
+func TestAnActorThatOnlyEmbedsTheMixinNeedsNoName(t *testing.T) {
+	inHousehold(t, func(t *testing.T, at *actorTree) {
+		other := func(next actor.ReceiverFunc) actor.ReceiverFunc { return next }
+		props := actor.PropsFromProducer(func() actor.Actor { return &account{before: nothing} }, actor.WithReceiverMiddleware(other))
+		pid, err := at.sys.Start(t.Context(), actors.FromProps(props))
+		require.NoError(t, err)
+		answer, err := pid.Call(t.Context(), func(c actor.Context) { c.Respond("running") })
+		require.NoError(t, err)
+		assert.Equal(t, "running", answer)
+	})
+}
+
+func TestThePluginNeedsANameInsideOtherMiddlewareToo(t *testing.T) {
+	j := newJournals(t)
+	wrapped := func(next actor.ReceiverFunc) actor.ReceiverFunc { return persistence.Using(j)(next) }
+	props := actor.PropsFromProducer(func() actor.Actor { return &account{before: on[*persistence.ReplayComplete](deposit)} },
+		actor.WithReceiverMiddleware(wrapped))
+	for name, props := range map[string]*actor.Props{"itself": props, "a child": parentOf("kid", props)} {
+		t.Run(name, func(t *testing.T) {
+			inHousehold(t, func(t *testing.T, at *actorTree) {
+				pid, err := at.sys.Start(t.Context(), actors.FromProps(props))
+				synctest.Wait()
+				if err == nil { // a child starts after its parent
+					err = pid.Reason()
+				}
+				require.ErrorContains(t, err, "actors.WithName")
+				assert.Empty(t, j.keys())
+				assert.Zero(t, at.sys.Lingering())
+			})
+		})
+	}
+}
+
 func TestTheSecondActorWithAJournalsKeyIsRefused(t *testing.T) {
 	spawnKid := func(at *actorTree, props *actor.Props) error {
 		_, err := at.sys.Whereis("top").Call(at.t.Context(), func(c actor.Context) {
