@@ -217,7 +217,7 @@ func choose(all []*settings, from, folder string) (*settings, error) {
 	}
 	text := "choose one of the clusters in " + folder + " with --cluster:"
 	for _, s := range all {
-		text += fmt.Sprintf("\n  %s (%s), last saved %s", s.Cluster.UUID, s.Cluster.Name, s.Saved.Format(time.RFC3339))
+		text += fmt.Sprintf("\n  %s (%s), last saved %s", s.Cluster.UUID, printable.Line(s.Cluster.Name), s.Saved.Format(time.RFC3339))
 	}
 	return nil, errors.New(text)
 }

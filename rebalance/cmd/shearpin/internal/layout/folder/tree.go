@@ -114,7 +114,7 @@ func unpack(packed []byte) (tree, error) {
 }
 
 func readArchive(packed []byte) (tree, error) {
-	t := tree{}
+	t, left := tree{}, int64(len(packed))
 	for archive := tar.NewReader(bytes.NewReader(packed)); ; {
 		header, err := archive.Next()
 		if errors.Is(err, io.EOF) {
@@ -122,8 +122,8 @@ func readArchive(packed []byte) (tree, error) {
 		} else if err != nil {
 			return nil, err
 		}
-		if header.Size > int64(len(packed)) { // the reader would fill the holes of a sparse file
-			return nil, fmt.Errorf("%q is larger than the archive that holds it", header.Name)
+		if left -= header.Size; left < 0 { // the reader would fill the holes of sparse files
+			return nil, fmt.Errorf("with %q, the files are larger than the archive that holds them", header.Name)
 		}
 		content, err := io.ReadAll(archive)
 		if err != nil {
