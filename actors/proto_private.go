@@ -196,7 +196,8 @@ func listsPlugin(context actor.Context) (bool, error) {
 	if err != nil {
 		return false, err
 	}
-	return slices.ContainsFunc(middleware(), func(m actor.ReceiverMiddleware) bool { return sourceOf(m) == sourceOf(persistence.Using) }), nil
+	isPlugin := func(m actor.ReceiverMiddleware) bool { return sourceOf(m) == sourceOf(persistence.Using) }
+	return slices.ContainsFunc(middleware(), isPlugin), nil
 }
 
 // mixinIn returns the persistence.Mixin that v embeds at any depth, or nil.

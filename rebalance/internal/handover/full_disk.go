@@ -43,8 +43,8 @@ func (f Folder) isFull() bool { return HasNoRoom(hoststat.New(string(f)).Disk(""
 func (*memory) isFull() bool { return false }
 
 // ShouldKill reports whether the engine would hang in a clean stop, because it can't write a
-// bucket's files, and may be killed without loss. Call it after a successful [Call.Ask]. The leader's
-// answer decides, because the buckets may be on other disks than the folder.
+// bucket's files, and may be killed without loss. Call it after a successful [Call.Ask]. The
+// leader's answer decides, because the buckets may be on other disks than the folder.
 func (f Folder) ShouldKill() bool {
 	answer := get[delivery](f, AnswerFile)
 	return answer.IsExpendable && answer.CannotFlush

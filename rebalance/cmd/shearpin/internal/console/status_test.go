@@ -31,9 +31,9 @@ func TestStatusAnnouncesARetryAndHowToCancelIt(t *testing.T) {
 // Only new names are checked, so a store may have any.
 func TestStatusEscapesStoredNames(t *testing.T) {
 	var s client.Status
-	s.Cluster.Name = "shop\x1b[2J"
-	s.Members = []rebalance.Member{{Node: rebalance.Node{Name: "n0", Group: "rack\x1b[2J"}}}
+	s.Cluster.Name = "shop\nforged"
+	s.Members = []rebalance.Member{{Node: rebalance.Node{Name: "n0", Group: "rack\nforged"}}}
 	s.Nodes = []rebalance.NodeStatus{{Node: "n0", State: rebalance.NodeUp}}
-	assert.Regexp(t, `(?s)shop.*rack`, printedStatus(s))
-	assert.NotContains(t, printedStatus(s), "\x1b")
+	assert.Regexp(t, `shop.+forged`, printedStatus(s), "the name stays on its line")
+	assert.Regexp(t, `rack.+forged`, printedStatus(s))
 }
