@@ -463,9 +463,10 @@ func (a maps) KeepGaps(_ context.Context, _ string, value []byte) error {
 }
 
 func (maps) Check(context.Context, store.BucketDoc, map[string]workercmd.Copies) error { return nil }
-func (maps) PublishTo(context.Context, string, string) error                           { return nil }
-func (maps) Changed(string)                                                            {}
-func (maps) Publish(context.Context, string)                                           {}
+
+func (maps) PublishTo(context.Context, string, string) error { return nil }
+func (maps) Changed(string)                                  {}
+func (maps) Publish(context.Context, string)                 {}
 
 // saver implements [diverged.Saver].
 type saver struct{ m *manager }
