@@ -393,7 +393,7 @@ func (c *Cluster) newAutoFailover(snapshot *orchestrator.Snapshot) *healing.Serv
 	return &healing.Service{Parts: healing.Parts{
 		Limits: c.limits, Log: c.log, Settings: &c.settings, Events: c.events,
 		Members: c.members, Buckets: c.buckets, Maintenance: c.maintenance, Commanded: catalog.KeepAutoFailover(c.store), Shared: shared,
-		Health: c.health, Agents: c.router.Remote, Guard: c.nodes.Guard, Warmups: c.nodes.Warmups,
+		Health: c.health, Agents: c.router.Remote, Fences: c.fences, Guard: c.nodes.Guard, Warmups: c.nodes.Warmups,
 		Voters: c.voters, Managers: c.managerProblems,
 		Orchestrator: c.control, NodeAdmin: c.nodeAdmin, Snapshot: snapshot.View,
 		Failovers: c.control.Failovers, Planner: c.planner, Janitor: c.janitor,

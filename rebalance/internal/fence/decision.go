@@ -40,8 +40,10 @@ func (p policy) arm() wire.Arm {
 		fewestNodes = 2
 	}
 	order := wire.Arm{Nodes: p.active, After: p.settings.After.Duration(), Pause: p.maintenance.Truncate(pauseStep)}
-	if len(order.Nodes) < fewestNodes {
-		order.Nodes = slices.Concat(p.active, p.expected)
+	// A node that returns can make a failover possible. But absent nodes are silent, so they must
+	// not outvote the active ones. A sole active node has no replica that could take over.
+	if missing := fewestNodes - len(p.active); missing > 0 && len(p.active) > 1 {
+		order.Nodes = slices.Concat(p.active, p.expected[:min(missing, len(p.expected))])
 	}
 	for _, doc := range p.buckets {
 		if hasReplicas(doc.Map) || hasReplicas(doc.Target) {

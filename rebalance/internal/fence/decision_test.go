@@ -31,6 +31,10 @@ func TestTheFenceIsOnlyArmedIfAFailoverIsPossible(t *testing.T) {
 		"with etcd, it needn't": {
 			func(p *policy) { p.active, p.expected, p.halfIsEnough = all[:2], all[2:], true }, armed(all[:2], 0),
 		},
+		"a sole node has no replicas": {func(p *policy) { p.active, p.expected, p.halfIsEnough = all[:1], all[1:], true }, wire.Arm{}},
+		"absent nodes don't outvote the active ones": {
+			func(p *policy) { p.active, p.expected = all[:2], []wire.DirectoryNode{all[2], {Name: "n3"}} }, armed(all, 0),
+		},
 		"no bucket has replicas": {func(p *policy) { p.buckets = p.buckets[:1] }, wire.Arm{}},
 		"a maintenance window":   {func(p *policy) { p.maintenance = 65 * time.Second }, armed(all, time.Minute)},
 	} {

@@ -118,6 +118,10 @@ func (s *Service) release(ctx context.Context, f *facts, r release) error {
 			a.Problem = fmt.Sprintf("%s must not stop now: %v. %s", r.node.Name, err, repairFirst)
 		}
 	}
+	// The stop may leave a single node, and no leader to disarm its fence.
+	announcing, cancel := context.WithTimeout(ctx, max(f.timeLeft(r.node), releaseTime)/4)
+	defer cancel()
+	s.Fences.Announce(announcing)
 	if err := s.answer(ctx, r.node.Name, a); err != nil {
 		log.Warn("stop_not_answered", "err", err)
 		return err

@@ -16,6 +16,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
 	"github.com/shearpin/shearpin/rebalance/internal/failover"
+	"github.com/shearpin/shearpin/rebalance/internal/fence"
 	"github.com/shearpin/shearpin/rebalance/internal/health"
 	"github.com/shearpin/shearpin/rebalance/internal/janitor"
 	"github.com/shearpin/shearpin/rebalance/internal/nodeadmin"
@@ -53,6 +54,7 @@ type Parts struct {
 
 	Health  *health.Monitor
 	Agents  *remote.Agents
+	Fences  *fence.Keeper
 	Guard   *nodes.Guard
 	Warmups *nodes.Warmups
 

@@ -136,6 +136,18 @@ func TestAMinorityServesAgainWhenARebootingMachineIsBack(t *testing.T) {
 	})
 }
 
+// The machine that is shut down has the leader, or the member that etcd's quorum needs.
+func TestTheLastNodeIsNotFencedAfterAHandover(t *testing.T) {
+	withFences(t, orders, func(t *testing.T, w *world) {
+		w.steps("cut n2, wait 40s")
+		require.Equal(t, []string{"n2"}, w.failedOverNodes())
+		require.Empty(t, w.shutDown("n1"))
+		w.stopManager()
+		w.steps("cut n1, start n1, wait 20s") // a simulated machine is only silent if its engine listens
+		assert.Empty(t, w.unusable())
+	})
+}
+
 func TestMachinesBootOneByOneAfterAPowerFailure(t *testing.T) {
 	t.Parallel()
 	for name, lastGasp := range map[string]string{"at once": "1ms", "one machine holds out for a while": "20s"} {
