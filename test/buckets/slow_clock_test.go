@@ -14,6 +14,7 @@ import (
 
 	"github.com/shearpin/shearpin/actors/actortest"
 	"github.com/shearpin/shearpin/dcp/kvnode"
+	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/test/support/clustertest"
 )
@@ -170,5 +171,41 @@ func TestAVBucketThatWaitedForAClockReportsNoLoss(t *testing.T) {
 		actortest.Elapse(30 * time.Second)
 		s.RequireDocuments(s.written)
 		assert.Empty(t, s.status().Buckets[0].Losses)
+	})
+}
+
+// An empty vbucket has nothing to expire yet, but its first writes would get wrong expiries.
+func TestAnEngineThatRestartsWithASlowClockServesNoEmptyVBucket(t *testing.T) {
+	clustertest.InVirtualTime(t, func(t *testing.T) {
+		s := newSlowClock(t, 1, rebalance.AutoFailoverSettings{})
+		require.Positive(t, s.ActivesOn("n1"))
+		s.Kill("n1")
+		s.lag.Store(int64(2 * time.Hour))
+		s.StartAgain("n1")
+		for end := time.Now().Add(10 * time.Second); time.Now().Before(end); actortest.Elapse(10 * time.Millisecond) {
+			for vb, client := uint16(0), s.Client("n1"); client != nil && vb < 16; vb++ {
+				answer, err := client.Do(s.Ctx, &mcbp.Packet{Opcode: mcbp.OpGet, VBucket: vb, Key: []byte("order")})
+				require.NoError(t, err)
+				require.NotEqual(t, mcbp.StatusKeyNotFound, answer.Status(), "n1 serves vb %d", vb)
+			}
+		}
+		require.Zero(t, s.ActivesOn("n1"))
+		s.RequireDocuments(s.Write(100, "order "))
+	})
+}
+
+func TestANewBucketGetsNoActiveOnANodeWithASlowClock(t *testing.T) {
+	clustertest.InVirtualTime(t, func(t *testing.T) {
+		s := newSlowClock(t, 1, rebalance.AutoFailoverSettings{})
+		s.setBack()
+		require.NoError(t, s.Cluster.CreateBucket(s.Ctx, rebalance.BucketConfig{Name: "carts", VBuckets: 16, Replicas: 1}))
+		assert.Zero(t, s.status().Buckets[0].Map.Nodes["n1"].Active)
+
+		require.ErrorIs(t, s.Cluster.CreateBucket(s.Ctx, rebalance.BucketConfig{Name: "logs", VBuckets: 16}), rebalance.ErrWrongCopy)
+		logs := s.status().Buckets[1]
+		assert.Len(t, logs.Held, logs.Map.Nodes["n1"].Active, "without a replica, they wait for the clock")
+		s.correct()
+		actortest.Elapse(time.Minute)
+		assert.Empty(t, s.status().Buckets[1].Held)
 	})
 }

@@ -175,7 +175,8 @@ func (v *view) decideNoActive() (Decision, *Hold) {
 // decideWithoutData decides on a vbucket that has no active, and no data on any node of its current
 // or fast-forward chain. The caller passes the other servers that do have data.
 //
-// If no data can come back, it creates an empty active on the node that the map names.
+// If no data can come back, it creates an empty active on the first node of the chain whose clock
+// is right.
 func (v *view) decideWithoutData(holders []string) (Decision, *Hold) {
 	returned := lists.Keep(lists.Exclude(v.handedOver, v.members()...), func(node string) bool { return v.copies[node].exists() })
 	old, hold := v.pick(returned, holders)
@@ -199,7 +200,12 @@ func (v *view) decideWithoutData(holders []string) (Decision, *Hold) {
 		// emptying its chain, or a repair would create an empty active on the chain's first node.
 		return Decision{Chain: vbmap.Chain{}.Aligned(len(v.chain)), Again: true}, nil
 	}
-	return v.apply(active, v.chain)
+	// An empty active with a wrong clock would give its first documents wrong expiries.
+	heirs := lists.Exclude(v.chain.Members(), v.wrongClocks...)
+	if len(heirs) == 0 {
+		return Decision{}, &Hold{Why: WrongClock, Nodes: []string{active}}
+	}
+	return v.apply(heirs[0], v.chainWithActive(heirs[0]))
 }
 
 // pickMember chooses the node whose copy is to become active, or returns "" if no choice is safe.
@@ -246,7 +252,7 @@ func (v *view) decideOneActive(node string) (Decision, *Hold) {
 		return Decision{Chain: chain, Again: true, Actions: []Action{{Node: node, State: mcbp.VBucketDead}}}, nil
 	}
 	chain := v.chainFor(node)
-	if own := v.copies[node]; v.hasWrongClock(node) && own.Unadmitted && own.hasData() {
+	if v.hasWrongClock(node) && v.copies[node].Unadmitted {
 		// The engine has restarted with a wrong clock, so its copy must not serve clients again.
 		return Decision{Chain: chain, Again: true, Actions: []Action{{Node: node, State: mcbp.VBucketDead}}}, nil
 	}
