@@ -205,7 +205,7 @@ func TestANewBucketGetsNoActiveOnANodeWithASlowClock(t *testing.T) {
 		logs := s.status().Buckets[1]
 		assert.Len(t, logs.Held, logs.Map.Nodes["n1"].Active, "without a replica, they wait for the clock")
 		s.correct()
-		actortest.Elapse(time.Minute)
+		s.Janitor() // its periodic runs are off in these tests
 		assert.Empty(t, s.status().Buckets[1].Held)
 	})
 }
