@@ -67,7 +67,12 @@ func TestPermissionArrivesAlthoughTheDiskFillsUpDuringTheCall(t *testing.T) {
 	awaitOutput("waiting")
 	full.fill(filler)
 	c.run("shearpin buckets edit orders --replicas 1")
-	assert.Contains(t, awaitOutput("exit "), handedOver+", and its engine may stop\nexit 0")
+	output := awaitOutput("exit ")
+	assert.Contains(t, output, handedOver+", and its engine may stop\n")
+	assert.Contains(t, output, "\nexit 0\n")
+	if *engine != "" {
+		assert.Contains(t, output, "warning: the engine can't write to its disk")
+	}
 }
 
 func TestABucketCanLiveOnAnotherDisk(t *testing.T) {
