@@ -183,6 +183,32 @@ func TestACrashOnlyAddsBranchesToActives(t *testing.T) {
 	assert.Len(t, b.branches(3), 2)
 }
 
+// The crash may come before or after the engine has written the new state.
+func TestACopyThatIsLoadedAsDeadHasAllItsChanges(t *testing.T) {
+	b := createRestartable(t)
+	written := map[uint16]uint64{}
+	for vb := uint16(4); vb < 8; vb++ {
+		b.become(vb, mcbp.VBucketActive)
+		b.fill(vb, 1)
+	}
+	for vb := uint16(4); vb < 8; vb++ {
+		for range 50 {
+			_, err := b.Set(t.Context(), vb, "k1", nil, 0, 0, 0)
+			require.NoError(t, err)
+		}
+		written[vb] = b.copyOf(vb).HighSeqno
+		b.become(vb, mcbp.VBucketDead)
+	}
+	b.crash()
+	for vb, seqno := range written {
+		if loaded := b.copyOf(vb); loaded.State == mcbp.VBucketDead {
+			assert.Equal(t, seqno, loaded.HighSeqno, "vb %d", vb)
+		} else {
+			assert.Len(t, b.branches(vb), 2, "vb %d", vb)
+		}
+	}
+}
+
 // After a clean stop nothing is forgotten, and nothing marks where the loaded data ends: changes
 // before admission continue the old branch.
 func TestACleanStopAddsNoBranch(t *testing.T) {

@@ -165,6 +165,10 @@ const (
 	// whether its stop was clean. A crash is recognised by the new entry that it adds to the
 	// failover log of each active, and this node has no active.
 	unproved
+	// The value fenced means that the node's agent had set all its actives to dead before the stop,
+	// and that the engine has loaded them in that state. An engine writes a copy's changes to disk
+	// before a later state, so these copies have lost nothing. The node's replicas are unproved.
+	fenced
 	// killed means that the restart is treated as a crash. This is the default if nothing shows
 	// that the engine shut down cleanly. It also applies if the engine's files were replaced with
 	// an older version.
@@ -186,6 +190,14 @@ func (t *Tracker) isSameIncarnation(name string, answer workercmd.Copies) bool {
 	return answer.Admits
 }
 
+// wasFenced reports whether a restarted node has loaded the actives of its last incarnation as its
+// agent's fence left them: dead, and on the same branches.
+func (t *Tracker) wasFenced(name string, answer workercmd.Copies) bool {
+	was, now := t.traces[name], traceOf(answer)
+	return answer.FencedLoad != "" && answer.FencedLoad == t.incarnations[name].ID &&
+		was.Branches != 0 && now.Branches == 0 && now.AllBranches == was.AllBranches
+}
+
 // wasNeverAdmitted reports whether client traffic to a node is known to have stayed disabled since
 // its engine last loaded the bucket.
 func (t *Tracker) wasNeverAdmitted(name string) bool {
@@ -205,6 +217,8 @@ func (t *Tracker) detectRestart(name string, answer workercmd.Copies) (found res
 	case t.isSameIncarnation(name, answer), before.Emptied:
 	case was.Addr != "" && summary.Addr != was.Addr:
 		found = killed
+	case t.wasFenced(name, answer) && loaded.Seqnos >= was.Seqnos && !t.hasOlderFiles(name, answer):
+		found = fenced
 	case noLess && t.HasRefused(name):
 		// Before this restart, the engine had refused the command to let clients in. So it had no
 		// data beyond its files, and even a crash could lose nothing.
@@ -239,7 +253,7 @@ func (t *Tracker) detectRestart(name string, answer workercmd.Copies) (found res
 
 // mayBeCrash reports whether the restart may have lost clients' writes: the engine may have served
 // clients before it, and the stop isn't proved to have been clean.
-func (r restart) mayBeCrash() bool { return r == killed || r == unproved }
+func (r restart) mayBeCrash() bool { return r == killed || r == unproved || r == fenced }
 
 // setTrace records a node's latest [branchSummary], which is used to tell a clean restart from a
 // crash. Ordinary growth of the seqnos doesn't mark the tracker as dirty, or every poll would cause
@@ -297,7 +311,8 @@ func (t *Tracker) hasOlderFiles(name string, answer workercmd.Copies) bool {
 		// copies in every state, because the janitor may have set some actives to dead meanwhile.
 		return summary.Seqnos < was.OnDisk
 	} else if !n.lastAdmitting.Admits {
-		return (summary.Written < was.Saved && !summary.hasSwappedSince(was)) || summary.Seqnos < was.OnDisk
+		sameActives := !summary.hasSwappedSince(was) && !t.wasFenced(name, answer)
+		return (sameActives && summary.Written < was.Saved) || summary.Seqnos < was.OnDisk
 	}
 	for vb, vbCopy := range answer.Copies {
 		if vbCopy.HighSeqno < n.lastAdmitting.Copies[vb].Persisted {

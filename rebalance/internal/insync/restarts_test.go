@@ -94,6 +94,37 @@ func TestACleanStopIsProvedAfterUnrecordedSwaps(t *testing.T) {
 	}
 }
 
+func TestAFencedActiveHasLostNothingOnlyIfItsAgentAndItsFileAgree(t *testing.T) {
+	for name, c := range map[string]struct {
+		fencedLoad  string
+		uuid, seqno uint64
+		intact      bool
+	}{
+		"as the fence left it":      {"1", 1, 100, true},
+		"with writes after a poll":  {"1", 1, 120, true},
+		"the agent has no proof":    {"", 1, 100, false},
+		"the fence is an older one": {"0", 1, 100, false},
+		"on another branch":         {"1", 2, 100, false},
+		"from older files":          {"1", 1, 99, false},
+	} {
+		for _, newManager := range []bool{false, true} {
+			tracker := observeAll(New(), answers{"A": serving(0, "1"), "B": serving(1, "1")})
+			if newManager {
+				record, err := tracker.TakeRecord("u")
+				require.NoError(t, err)
+				tracker, err = Load(store.BucketDoc{UUID: "u", Map: twoNodes}, record)
+				require.NoError(t, err)
+			}
+			restarted := loadedAgain(0, "2", 1, 100)
+			restarted.FencedLoad = c.fencedLoad
+			restarted.Copies[0] = workercmd.Copy{State: mcbp.VBucketDead, HighSeqno: c.seqno, Complete: c.seqno, Persisted: c.seqno, UUID: c.uuid}
+			observeAll(tracker, answers{"A": restarted})
+			require.Equal(t, c.intact, tracker.inSync(Key{0, "A"}), "%s, new manager: %v", name, newManager)
+			require.True(t, tracker.gaps[Key{1, "A"}].Forgot, "nothing shows that the replica's last changes were written")
+		}
+	}
+}
+
 // The manager never learns that A has admitted clients, and B dies later.
 func TestCrashIsDetectedEvenIfAdmissionResponseWasLost(t *testing.T) {
 	healthy := answers{"A": serving(0, "1"), "B": serving(1, "1")}

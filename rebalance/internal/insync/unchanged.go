@@ -88,6 +88,8 @@ func (t *Tracker) isDamaged(p *poll, key Key, chain vbmap.Chain) bool {
 		return true
 	case restart == stillRefusing:
 		return now.State != mcbp.VBucketActive
+	case restart == fenced:
+		return now.State != mcbp.VBucketDead
 	case restart == unproved:
 		// The node may have crashed. That is harmless if the copy has been waiting to be checked
 		// since an earlier restart, because it has taken no writes meanwhile.

@@ -364,6 +364,9 @@ type Copies struct {
 	// Loaded holds the seqno that each active copy had in its file when the bucket was loaded, if
 	// the engine reports that. Loaded is only set while clients haven't been admitted yet.
 	Loaded map[uint16]uint64 `json:"loaded,omitempty"`
+	// FencedLoad is the Load of an earlier incarnation whose actives the agent has fenced, if the
+	// engine has now loaded those copies as the fence left them. They then have all their writes.
+	FencedLoad string `json:"fenced_load,omitempty"`
 	// Addr is the node's address at the time of the query. The manager sets it.
 	Addr string `json:"-"`
 }
@@ -374,7 +377,7 @@ type Copies struct {
 func (c Copies) Repeats(earlier Copies) bool {
 	return lists.Shared(c.Copies, earlier.Copies) && lists.Shared(c.Streams, earlier.Streams) && lists.Shared(c.Wanted, earlier.Wanted) &&
 		maps.Equal(c.Heard, earlier.Heard) && maps.Equal(c.Silent, earlier.Silent) &&
-		c.Admits == earlier.Admits && c.Load == earlier.Load &&
+		c.Admits == earlier.Admits && c.Load == earlier.Load && c.FencedLoad == earlier.FencedLoad &&
 		c.Addr == earlier.Addr
 }
 

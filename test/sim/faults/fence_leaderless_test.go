@@ -40,6 +40,20 @@ func TestFencesEndWithTheNetworkFaultAlthoughNoManagerLeads(t *testing.T) {
 	}
 }
 
+// The file of a copy that took writes after the fence looks the same as that of one that didn't.
+func TestACrashAfterAFenceWasLiftedWithoutALeaderIsReported(t *testing.T) {
+	withFences(t, orders, func(t *testing.T, w *world) {
+		require.Empty(t, w.shutDown("n0"))
+		served := w.servedBy("n2")
+		w.steps("wait 2s, stop-manager, cut n2, wait 12s")
+		require.Empty(t, w.servedBy("n2"))
+		w.steps("fail-disk n2, mend-network, wait 15s")
+		require.Equal(t, served, w.servedBy("n2"))
+		w.steps("crash n2, kill-agent n2, mend-disk n2, boot n0, boot n2, start-manager, wait 20s")
+		assert.NotEmpty(t, w.status().Buckets[0].Losses)
+	})
+}
+
 func TestAVBucketStaysFencedWhileItsReplicaMayHaveBeenPromoted(t *testing.T) {
 	t.Parallel()
 	for name, fault := range map[string]string{

@@ -164,6 +164,18 @@ func TestMachinesBootOneByOneAfterAPowerFailure(t *testing.T) {
 	}
 }
 
+// The last machine to go off has been fenced, because the others were silent by then.
+func TestMachinesThatShutDownOneByOneReportNoLoss(t *testing.T) {
+	withFences(t, orders, func(t *testing.T, w *world) {
+		require.Empty(t, w.shutDown("n0"))
+		w.steps("wait 2s, cut n0, stop-manager, stop n1, kill-agent n1, cut n1, start n0, start n1, wait 12s")
+		require.Empty(t, w.servedBy("n2"))
+		w.steps("stop n2, kill-agent n2, mend-network, boot n0, boot n1, boot n2, start-manager")
+		w.await("a whole cluster", time.Second, w.whole)
+		w.requireNoLoss()
+	})
+}
+
 func TestFencedCopiesAreAdoptedAsActives(t *testing.T) {
 	t.Parallel()
 	for name, restart := range map[string]string{

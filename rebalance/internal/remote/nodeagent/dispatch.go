@@ -135,10 +135,15 @@ func (s *server) find(name string, r *wire.Request) (work, error) {
 					return nil, err
 				}
 				answer, _ := value.(workercmd.Answer)
-				if copies, ok := answer.Value.(workercmd.Copies); ok && r.Packed && answer.Err == nil {
+				copies, ok := answer.Value.(workercmd.Copies)
+				if !ok || answer.Err != nil {
+					return answer.Value, answer.Err
+				}
+				copies.FencedLoad = s.Fence.fencedLoad(r.Bucket, copies)
+				if r.Packed {
 					return s.encodings.of(r.Bucket, copies, s.buckets)
 				}
-				return answer.Value, answer.Err
+				return copies, nil
 			}
 		}}, nil
 	}

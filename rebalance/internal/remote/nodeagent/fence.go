@@ -149,7 +149,8 @@ func (f *fence) stop(ctx context.Context, bucket string) (stopped int, err error
 		if stopped = len(actives); stopped == 0 {
 			return nil
 		}
-		f.file.setFenced(bucket, fencedCopies{Load: load, Copies: fenced}) // first, because a change that times out may still be made
+		// Record the copies first, because a change that times out may still be made.
+		f.file.setFenced(bucket, fencedCopies{Load: load, Copies: fenced, Untouched: true})
 		_, err = enginecmd.Demote{VBuckets: actives}.Do(ctx, at)
 		return err
 	})
@@ -195,6 +196,20 @@ func (f *fence) fenced(bucket string) map[uint16]workercmd.Stopped {
 	return f.file.get().Fenced[bucket].Copies
 }
 
+// fencedLoad returns [workercmd.Copies].FencedLoad for an answer of the bucket's worker.
+func (f *fence) fencedLoad(bucket string, answer workercmd.Copies) string {
+	record := f.file.get().Fenced[bucket]
+	if !record.Untouched || record.Load == answer.Load {
+		return ""
+	}
+	for vb, stopped := range record.Copies {
+		if loaded := answer.Copies[vb]; !stopped.Matches(kv.VBucketInfo{State: loaded.State, UUID: loaded.UUID}) {
+			return ""
+		}
+	}
+	return record.Load
+}
+
 // fencedBuckets lists the buckets in which the agent has stopped actives.
 func (f *fence) fencedBuckets() []string { return slices.Sorted(maps.Keys(f.file.get().Fenced)) }
 
@@ -226,6 +241,9 @@ func (f *fence) lift(ctx context.Context, bucket string, order wire.Lift) (any, 
 			if stopped, isFenced := record.Copies[vb]; isFenced && record.Load == load {
 				revive.Copies[vb] = stopped
 			}
+		}
+		if len(revive.Copies) > 0 {
+			f.file.setFenced(bucket, fencedCopies{Load: record.Load, Copies: record.Copies}) // no longer untouched
 		}
 		if _, err := revive.Do(ctx, at); err != nil {
 			return err

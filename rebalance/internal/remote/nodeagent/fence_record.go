@@ -34,6 +34,21 @@ type fenceRecord struct {
 type fencedCopies struct {
 	Load   string                       `json:"load,omitempty"`
 	Copies map[uint16]workercmd.Stopped `json:"copies"`
+	// Untouched means that Copies has all the stopped actives, and that the agent hasn't tried to
+	// revive any. A revived copy may take writes, lose them in a crash, and be loaded as dead again.
+	//
+	// The file may lag behind a revival. So it only has this flag while the agent isn't running.
+	Untouched bool `json:"untouched,omitempty"`
+}
+
+// whileRunning returns the record as it is stored while the agent runs.
+func (r fenceRecord) whileRunning() fenceRecord {
+	r.Fenced = maps.Clone(r.Fenced)
+	for bucket, copies := range r.Fenced {
+		copies.Untouched = false
+		r.Fenced[bucket] = copies
+	}
+	return r
 }
 
 func (r fenceRecord) isArmed(now time.Time) bool {
@@ -106,18 +121,12 @@ const rewriteInterval = 10 * time.Second
 
 // keepWriting writes the record after each change, until ctx ends.
 func (f *fenceFile) keepWriting(ctx context.Context) {
+	if f.path == "" {
+		return
+	}
 	var retry <-chan time.Time
-	for f.path != "" {
-		select {
-		case <-f.changed:
-		case <-retry:
-		case <-ctx.Done():
-			if len(f.changed) == 0 {
-				return
-			}
-			continue
-		}
-		text, err := json.Marshal(f.get())
+	write := func(record fenceRecord) {
+		text, err := json.Marshal(record)
 		if err == nil {
 			err = atomicfile.Replace(f.path, text, 0o600)
 		}
@@ -127,5 +136,20 @@ func (f *fenceFile) keepWriting(ctx context.Context) {
 		if retry = nil; err != nil {
 			retry = time.After(rewriteInterval)
 		}
+	}
+	if record := f.get(); len(record.Fenced) > 0 {
+		write(record.whileRunning())
+	}
+	for {
+		select {
+		case <-f.changed:
+		case <-retry:
+		case <-ctx.Done():
+			if len(f.changed) > 0 || len(f.get().Fenced) > 0 {
+				write(f.get())
+			}
+			return
+		}
+		write(f.get().whileRunning())
 	}
 }
