@@ -196,7 +196,13 @@ func (c *tutorial) connections() {
 	c.awaitStatus("of at most 50 user connections")
 	c.write(documents)
 	h.configure(`{"max_connections": 65000, "system_connections": 5000}`)
-	c.awaitStatus("max_connections 60000 instead of 65000; restart the engine")
+	// A container can't have more open files than the machine that runs the test allows.
+	openFiles := strings.TrimSpace(h.run("awk '/open files/ { print $5 }' /proc/$(systemctl show --value -p MainPID shearpin-engine)/limits"))
+	if openFiles == "200000" {
+		c.awaitStatus("max_connections 60000 instead of 65000; restart the engine")
+	} else {
+		c.awaitStatus("instead of 65000; raise the engine's limit of " + openFiles + " open files, and restart it")
+	}
 }
 
 func (c *tutorial) reboot() {

@@ -365,7 +365,7 @@ func (c *busyCluster) requireNoLoss() {
 }
 
 // The delays let the other hosts stop before, during and after the first one's handover. They
-// then wait in vain for their turns.
+// then wait in vain for their turns, and the last one may be fenced before it stops.
 func TestAllHostsPowerOff(t *testing.T) {
 	c := newBusy(t, 3, "--host n2=10.0.0.3 --vbuckets 64")
 	for _, delay := range []time.Duration{0, 1500 * time.Millisecond, 8 * time.Second} {
@@ -383,7 +383,7 @@ func TestAllHostsPowerOff(t *testing.T) {
 			}
 			for _, h := range c.hosts {
 				h.awaitLogin()
-				c.t.Log(h.lastStop())
+				c.t.Log(h.lastStop(), h.run("journalctl --unit shearpin-agent | grep node_fenced || true"))
 			}
 			c.requireNoLoss()
 			c.requireWrites()
