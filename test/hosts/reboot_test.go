@@ -365,10 +365,11 @@ func (c *busyCluster) requireNoLoss() {
 }
 
 // The delays let the other hosts stop before, during and after the first one's handover. They
-// then wait in vain for their turns, and the last one may be fenced before it stops.
+// then wait in vain for their turns. With the longest delay, the last host is fenced meanwhile.
 func TestAllHostsPowerOff(t *testing.T) {
+	const untilFenced = 30 * time.Second
 	c := newBusy(t, 3, "--host n2=10.0.0.3 --vbuckets 64")
-	for _, delay := range []time.Duration{0, 1500 * time.Millisecond, 8 * time.Second} {
+	for _, delay := range []time.Duration{0, 1500 * time.Millisecond, 8 * time.Second, untilFenced} {
 		c.step(fmt.Sprint(delay, " apart"), func(*deployment) {
 			c.run("shearpin wait --settled")
 			for _, h := range c.hosts {
@@ -383,7 +384,10 @@ func TestAllHostsPowerOff(t *testing.T) {
 			}
 			for _, h := range c.hosts {
 				h.awaitLogin()
-				c.t.Log(h.lastStop(), h.run("journalctl --unit shearpin-agent | grep node_fenced || true"))
+				c.t.Log(h.lastStop())
+			}
+			if delay == untilFenced {
+				require.Contains(c.t, c.hosts[2].run("journalctl --boot -1 --unit shearpin-agent"), "node_fenced")
 			}
 			c.requireNoLoss()
 			c.requireWrites()
