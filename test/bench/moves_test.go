@@ -17,7 +17,7 @@ import (
 // BenchmarkMoves times the moves of empty vbuckets to a new node, without agents and with them. All
 // run in this process.
 func BenchmarkMoves(b *testing.B) {
-	for _, vbuckets := range []int{48, 1024} {
+	for _, vbuckets := range []int{64, 1024} {
 		for _, agents := range []bool{false, true} {
 			b.Run(fmt.Sprintf("vbuckets=%d/agents=%v", vbuckets, agents), func(b *testing.B) {
 				var took time.Duration

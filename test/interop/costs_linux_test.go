@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"flag"
 	"fmt"
+	"math/bits"
 	"math/rand/v2"
 	"os"
 	"os/exec"
@@ -37,7 +38,7 @@ var (
 	costsVBuckets = flag.Int("costs.vbuckets", 1024, "the vbuckets of each bucket, except in the rows data and slow")
 	costsNodes    = flag.Int("costs.nodes", 4,
 		"the nodes in the rows watching, size, faults, kill, rebuild and restart; the other rows need 4")
-	costsMegabytes = flag.Int("costs.megabytes", 1000, "how much the row data moves; the engines need four times as much memory")
+	costsMegabytes = flag.Int("costs.megabytes", 1000, "the most that the row data moves; the engines need four times as much memory")
 )
 
 // BenchmarkCosts measures watching, rebalances and failovers on four nodes, in a cluster as
@@ -301,7 +302,8 @@ func (t *measurement) engineTraffic(node int, buckets ...string) (requests, byte
 
 func (t *measurement) fullMoves() map[string]float64 {
 	const size, megabytesEach = 4096, 19
-	vbuckets := max(3, *costsMegabytes*3/2/megabytesEach) // the node has a copy of two thirds of the vbuckets
+	most := max(4, *costsMegabytes*3/2/megabytesEach) // the node has a copy of two thirds of the vbuckets
+	vbuckets := 1 << (bits.Len(uint(most)) - 1)       // a bucket needs a power of two
 	t.prepareSwap(vbuckets, vbuckets*megabytesEach*1e6/size, size)
 	report, used := t.swap()
 	return perUnit(report, used, "s/GB", float64(len(newCopies(report)))*megabytesEach/1000)
