@@ -129,8 +129,8 @@
 // No restart goes unnoticed, because every answer from a node has the ID of its incarnation. A new
 // or unknown ID counts as a crash, unless the stop is proved to have been clean. Even after a clean
 // stop, the engine may have been given older files. If that is possible, its copies count as having
-// forgotten until the other copies show that they have no later changes: see unchanged.go. An active
-// that its agent had fenced needs no clean stop: see [fenced].
+// forgotten until the other copies show that they have no later changes: see unchanged.go. An
+// active that its agent had fenced needs no clean stop: see [fenced].
 //
 // Only a repair admits an incarnation, and only after it has compared the incarnation's copies and
 // stored its ID. Until then the incarnation has no streams and takes no part in a move, so it can

@@ -115,9 +115,10 @@ func TestAFencedActiveHasLostNothingOnlyIfItsAgentAndItsFileAgree(t *testing.T) 
 				tracker, err = Load(store.BucketDoc{UUID: "u", Map: twoNodes}, record)
 				require.NoError(t, err)
 			}
-			restarted := loadedAgain(0, "2", 1, 100)
-			restarted.FencedLoad = c.fencedLoad
-			restarted.Copies[0] = workercmd.Copy{State: mcbp.VBucketDead, HighSeqno: c.seqno, Complete: c.seqno, Persisted: c.seqno, UUID: c.uuid}
+			restarted := loadedAgain(0, "2", c.uuid, c.seqno)
+			stopped := restarted.Copies[0]
+			stopped.State = mcbp.VBucketDead
+			restarted.Copies[0], restarted.FencedLoad = stopped, c.fencedLoad
 			observeAll(tracker, answers{"A": restarted})
 			require.Equal(t, c.intact, tracker.inSync(Key{0, "A"}), "%s, new manager: %v", name, newManager)
 			require.True(t, tracker.gaps[Key{1, "A"}].Forgot, "nothing shows that the replica's last changes were written")

@@ -35,7 +35,7 @@ type fencedCopies struct {
 	Load   string                       `json:"load,omitempty"`
 	Copies map[uint16]workercmd.Stopped `json:"copies"`
 	// Untouched means that Copies has all the stopped actives, and that the agent hasn't tried to
-	// revive any. A revived copy may take writes, lose them in a crash, and be loaded as dead again.
+	// revive any. A revived copy may take writes, lose them in a crash, and be loaded as dead.
 	//
 	// The file may lag behind a revival. So it only has this flag while the agent isn't running.
 	Untouched bool `json:"untouched,omitempty"`

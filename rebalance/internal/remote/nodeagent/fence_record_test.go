@@ -80,7 +80,8 @@ func TestOnlyUntouchedCopiesThatAreLoadedAsTheyWereStoppedAreVouchedFor(t *testi
 	} {
 		f := &fence{file: openFenceFile("", nil)}
 		f.file.setFenced("orders", fencedCopies{Load: "load-A", Copies: map[uint16]workercmd.Stopped{7: {UUID: 1}}, Untouched: c.untouched})
-		assert.Equal(t, c.want, f.fencedLoad("orders", workercmd.Copies{Load: c.load, Copies: map[uint16]workercmd.Copy{7: c.loaded}}), name)
+		answer := workercmd.Copies{Load: c.load, Copies: map[uint16]workercmd.Copy{7: c.loaded}}
+		assert.Equal(t, c.want, f.fencedLoad("orders", answer), name)
 	}
 }
 
