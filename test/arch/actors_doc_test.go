@@ -140,9 +140,7 @@ func TestEveryOTPCaseIsTestedOrExempt(t *testing.T) {
 }
 
 func TestTheManualNamesTheTestedVersionsOfProtoActor(t *testing.T) {
-	for file, pattern := range map[string]string{"go.mod": `protoactor-go (\S+)`, ".ci/lib": `newer_protoactor=(\S+)`} {
-		version := regexp.MustCompile(pattern).FindStringSubmatch(readDoc(t, file))
-		require.NotNil(t, version, file)
-		assert.Contains(t, readDoc(t, actorsDoc), version[1])
-	}
+	version := regexp.MustCompile(`protoactor-go (\S+)`).FindStringSubmatch(readDoc(t, "go.mod"))
+	require.NotNil(t, version)
+	assert.Contains(t, readDoc(t, actorsDoc), version[1])
 }

@@ -1,8 +1,5 @@
 package protoactor
 
-// Only the newer version of Proto.Actor has middleware for OpenTelemetry, so this file can't be
-// part of the module. ".ci/run protoactor" adds it with the overlay in newer.json.
-
 import (
 	"testing"
 
