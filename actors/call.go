@@ -272,7 +272,7 @@ type request struct {
 // dropped.
 func (c *Context) Request(pid *PID, timeout time.Duration, msg, tag any) {
 	p := c.self
-	r := &request{call: call{from: p, callee: pid, msg: msg}, tag: tag}
+	r := &request{from: p, callee: pid, msg: msg, tag: tag}
 	r.call.request = r
 	lockPair(p, pid)
 	defer unlockPair(p, pid)
@@ -337,7 +337,7 @@ type Pending struct {
 
 func newPending(from, to *PID, msg any) *Pending {
 	k := &Pending{done: make(chan struct{})}
-	k.request = request{call: call{from: from, callee: to, msg: msg}, pending: k}
+	k.request = request{from: from, callee: to, msg: msg, pending: k}
 	k.request.call.request = &k.request
 	return k
 }

@@ -52,7 +52,7 @@ func (a *adapter) deliver(to *actor.PID, message any) (alive bool) {
 	case sender == nil:
 		return a.post(&letter{to: to, message: message})
 	default:
-		r := &request{call: call{callee: p, msg: msg}, respond: new(func(value any, err error) {
+		r := &request{callee: p, msg: msg, respond: new(func(value any, err error) {
 			if err != nil {
 				value = err
 			}

@@ -39,7 +39,7 @@ func parseNames(text string) names {
 	}
 	list, except := strings.CutPrefix(text, "!")
 	n := names{except: except}
-	for _, name := range strings.Split(list, ";") {
+	for name := range strings.SplitSeq(list, ";") {
 		n.list = append(n.list, strings.TrimSpace(name))
 	}
 	return n

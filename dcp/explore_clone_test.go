@@ -102,9 +102,9 @@ func planForStruct(t reflect.Type) deepen {
 		plan   deepen
 	}
 	var parts []part
-	for i := range t.NumField() {
-		if plan := planFor(t.Field(i).Type); plan != nil {
-			parts = append(parts, part{t.Field(i).Offset, plan})
+	for field := range t.Fields() {
+		if plan := planFor(field.Type); plan != nil {
+			parts = append(parts, part{field.Offset, plan})
 		}
 	}
 	if parts == nil {

@@ -431,7 +431,7 @@ func (m *managerMachine) batch(key replicationKey, w *work, now time.Time, chang
 	}
 	b, ok := m.batches[key]
 	if !ok {
-		b = &batch{callReplicator: callReplicator{key: key}}
+		b = &batch{key: key}
 		m.batches[key] = b
 	}
 	b.changes = append(b.changes, changes...)

@@ -324,7 +324,7 @@ func TestManagerEventsAreCounted(t *testing.T) {
 	m, end := joined(t, registry, "orders", "n1")
 	defer end()
 	p := newManagerProcess(Options{Log: slog.New(slog.DiscardHandler)}, nil, m, newTraffic())
-	p.publish(ReplicationGaveUp{Link: Replication{Producer: "n0", Conn: 1}, Reason: &NameInUseError{}})
+	p.publish(ReplicationGaveUp{Producer: "n0", Conn: 1, Reason: &NameInUseError{}})
 	requireSeries(t, registry, `
 		shearpin_replication_give_ups_total{bucket="orders",consumer="n1",producer="n0",reason="name_in_use"} 1
 	`, "shearpin_replication_give_ups_total")

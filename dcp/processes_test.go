@@ -232,7 +232,7 @@ func (p *processes) act(node string, e event) {
 		to      = p.end(node, nil)
 		packets []*mcbp.Packet
 	)
-	for _, part := range strings.Split(strings.Join(e.words[1:], " ")+detail(e), " + ") {
+	for part := range strings.SplitSeq(strings.Join(e.words[1:], " ")+detail(e), " + ") {
 		packets = append(packets, packetOf(newEvent(e.t, node+" "+part), func(op mcbp.Opcode, vb uint16) (request mcbp.Frame) {
 			to = p.end(node, func(f mcbp.Frame) bool {
 				if f.Opcode() != op || f.VBucket() != vb || f.IsResponse() {

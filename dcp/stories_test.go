@@ -182,7 +182,7 @@ func (e event) duration() time.Duration {
 
 // statusOf finds a status by name.
 func (e event) statusOf(name string) mcbp.Status {
-	for s := mcbp.Status(0); s < 0x100; s++ {
+	for s := range mcbp.Status(0x100) {
 		if name == "" || strings.HasPrefix(s.String(), name+" (") {
 			return s
 		}
@@ -195,7 +195,7 @@ func (e event) statusOf(name string) mcbp.Status {
 // the status of a CLOSE_STREAM.
 func (e event) refusals() map[uint16]error {
 	errs := map[uint16]error{}
-	for _, part := range strings.Split(e.detail, ", ") {
+	for part := range strings.SplitSeq(e.detail, ", ") {
 		vb, status, ok := strings.Cut(part, " ")
 		if closing, refused := strings.CutPrefix(status, "close "); refused {
 			errs[e.vb(vb)] = &StreamStatusError{Op: mcbp.OpDCPCloseStream, VB: e.vb(vb), Role: RoleConsumer, Status: e.statusOf(closing)}

@@ -251,15 +251,14 @@ func (c *Cluster) newNodes(documents *store.Buckets) *nodes.Nodes {
 // newWorkers returns the bucket workers in this process, for nodes without an agent.
 func (c *Cluster) newWorkers(network bucketworker.Options) *bucketworker.Pool {
 	return bucketworker.New(bucketworker.Options{
-		System: c.system, Dial: network.Dial, Replicate: network.Replicate, Endpoint: c.members.Endpoint, Settings: bucketworker.Settings{
-			Connections: c.config.Connections,
-			// A vbucket state change is timed twice: by the move that asks for it, and by the
-			// worker that sends it. Make the worker's timeout the longer one, so that the move's
-			// fires first. The move's error is more helpful.
-			Limits: workercmd.Limits{
-				State: c.config.Limits.Move.State + c.config.Limits.Grace, Query: c.config.Limits.Query, Grace: c.config.Limits.Grace,
-				Replication: c.config.Limits.Replication,
-			},
+		System: c.system, Dial: network.Dial, Replicate: network.Replicate, Endpoint: c.members.Endpoint,
+		Connections: c.config.Connections,
+		// A vbucket state change is timed twice: by the move that asks for it, and by the
+		// worker that sends it. Make the worker's timeout the longer one, so that the move's
+		// fires first. The move's error is more helpful.
+		Limits: workercmd.Limits{
+			State: c.config.Limits.Move.State + c.config.Limits.Grace, Query: c.config.Limits.Query, Grace: c.config.Limits.Grace,
+			Replication: c.config.Limits.Replication,
 		},
 		Log: c.config.Log, SupervisorEvents: c.supervisorEvents, StateSet: c.stateSet,
 	})
@@ -390,14 +389,14 @@ func (c *Cluster) newFences() *fence.Keeper {
 
 func (c *Cluster) newAutoFailover(snapshot *orchestrator.Snapshot) *healing.Service {
 	_, shared := c.store.(store.Leased)
-	return &healing.Service{Parts: healing.Parts{
+	return &healing.Service{
 		Limits: c.limits, Log: c.log, Settings: &c.settings, Events: c.events,
 		Members: c.members, Buckets: c.buckets, Maintenance: c.maintenance, Commanded: catalog.KeepAutoFailover(c.store), Shared: shared,
 		Health: c.health, Agents: c.router.Remote, Fences: c.fences, Guard: c.nodes.Guard, Warmups: c.nodes.Warmups,
 		Voters: c.voters, Managers: c.managerProblems,
 		Orchestrator: c.control, NodeAdmin: c.nodeAdmin, Snapshot: snapshot.View,
 		Failovers: c.control.Failovers, Planner: c.planner, Janitor: c.janitor,
-	}}
+	}
 }
 
 func (c *Cluster) newInspector(snapshot *orchestrator.Snapshot) *inspect.Inspector {

@@ -132,7 +132,7 @@ func TestEveryConnectionOptionReachesTheEndpoints(t *testing.T) {
 	config, err := settings.Check(config)
 	require.NoError(t, err)
 	table := catalog.NewMembers(config)
-	added := Member{Node: Node{Name: "n1", Addr: "127.0.0.1:11210"}, Membership: Active}
+	added := Member{Name: "n1", Addr: "127.0.0.1:11210", Membership: Active}
 	require.NoError(t, table.Check(added.Node))
 	table.Follow(&catalog.ClusterDocument{Members: []Member{{Node: config.Nodes[0], Membership: Active}, added}}, 1)
 	for name, addr := range map[string]string{"n0": "[::1]:11210", "n1": "127.0.0.1:11210"} {

@@ -169,7 +169,7 @@ func TestEventLogRecordsFailureCauses(t *testing.T) {
 		require.Equal(t, Failed, report.Outcome)
 		synctest.Wait() // the mover reports its moves only after the failure
 		fc.cluster.ReplicationEvents().Publish(dcp.ReplicationCrashed{
-			Link:   dcp.Replication{Bucket: "orders", Producer: "n1", Consumer: "n2"},
+			Bucket: "orders", Producer: "n1", Consumer: "n2",
 			Reason: &dcp.CrashError{Role: dcp.RoleConsumer, Err: errInjected},
 		})
 		events, err := fc.cluster.EventLog(t.Context(), 0)

@@ -2,6 +2,7 @@ package rebalance
 
 import (
 	"context"
+	"maps"
 	"slices"
 	"testing"
 	"testing/synctest"
@@ -78,9 +79,7 @@ func TestANodeThatIsAddedBackKeepsItsCopies(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
 		old := fc.chains()
 		had := map[uint16]*fakeCopy{}
-		for vb, c := range fc.world.nodes["n0"].copies {
-			had[vb] = c
-		}
+		maps.Copy(had, fc.world.nodes["n0"].copies)
 		require.NoError(t, fc.failOver(failoverOf("n0")).Err)
 		fc.world.write(50)
 		fc.before = fc.world.data()

@@ -486,6 +486,6 @@ func TestAutomaticFailoverNeedsAgents(t *testing.T) {
 		watch.After = 0.5
 		require.ErrorContains(t, fc.cluster.SetAutoFailover(t.Context(), watch), "after 500ms, must be 1s to 1h")
 		require.NoError(t, fc.cluster.SetAutoFailover(t.Context(), AutoFailoverSettings{Mode: AutoFailoverOff}))
-		assert.Equal(t, AutoFailover{AutoFailoverSettings: AutoFailoverSettings{Mode: AutoFailoverOff}}, fc.cluster.AutoFailover())
+		assert.Equal(t, AutoFailover{Mode: AutoFailoverOff}, fc.cluster.AutoFailover())
 	})
 }

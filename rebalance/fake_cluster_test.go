@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"sync"
 	"testing"
@@ -182,9 +183,7 @@ func (fc *fakeCluster) requireStreams() {
 	for node, r := range fc.world.replications {
 		wanted[node], live[node] = map[uint16]string{}, map[uint16]string{}
 		r.mu.Lock()
-		for vb, producer := range r.streams {
-			live[node][vb] = producer
-		}
+		maps.Copy(live[node], r.streams)
 		r.mu.Unlock()
 	}
 	for vb, chain := range m {

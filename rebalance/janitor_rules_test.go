@@ -493,7 +493,7 @@ func TestRule_runs_after_a_lost_link(t *testing.T) {
 		runs := fc.cluster.JanitorRuns()
 		for _, consumer := range []string{"n1", "n2"} {
 			fc.cluster.ReplicationEvents().Publish(dcp.ReplicationCrashed{
-				Link: dcp.Replication{Bucket: "orders", Producer: "n0", Consumer: consumer}, Reason: errInjected,
+				Bucket: "orders", Producer: "n0", Consumer: consumer, Reason: errInjected,
 			})
 		}
 		require.NoError(t, after(t.Context(), 2*time.Second))

@@ -249,7 +249,7 @@ func TestHistory_27_QueuedTicksAndCrashesCauseOnlyOneJanitorRun(t *testing.T) {
 		require.NoError(t, fc.cluster.control.SettingsChanged(t.Context()))
 		for range 100 {
 			fc.cluster.ReplicationEvents().Publish(dcp.ReplicationCrashed{
-				Link: dcp.Replication{Bucket: "orders", Producer: "n0", Consumer: "n1"}, Reason: errInjected,
+				Bucket: "orders", Producer: "n0", Consumer: "n1", Reason: errInjected,
 			})
 		}
 		require.NoError(t, after(t.Context(), time.Second))

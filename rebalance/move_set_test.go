@@ -224,7 +224,7 @@ func TestStreamEndFailsMoveSet(t *testing.T) {
 		run, moves, release := fc.heldSet("open")
 		lost := moves[5]
 		fc.cluster.ReplicationEvents().Publish(dcp.StreamEnded{
-			Link: dcp.Replication{Bucket: "orders", Producer: lost.From, Consumer: lost.To}, VB: lost.VB,
+			Bucket: "orders", Producer: lost.From, Consumer: lost.To, VB: lost.VB,
 		})
 		synctest.Wait()
 		release()

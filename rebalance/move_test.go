@@ -345,7 +345,7 @@ func TestHistory_13_AMoveFailsAtOnceWhenItsStreamDies(t *testing.T) {
 					reported = time.Now()
 					w.world.replications[nodeN].set(0, "")
 					w.cluster.ReplicationEvents().Publish(dcp.StreamEnded{
-						Link: dcp.Replication{Bucket: "orders", Producer: nodeA, Consumer: nodeN}, VB: 0, Reason: mcbp.EndBackfillFailed,
+						Bucket: "orders", Producer: nodeA, Consumer: nodeN, VB: 0, Reason: mcbp.EndBackfillFailed,
 					})
 					synctest.Wait()
 					return nil
@@ -367,7 +367,7 @@ func TestHistory_13_AMoveFailsAtOnceWhenItsStreamDies(t *testing.T) {
 				w.at(nth, func(context.Context) error {
 					reported = time.Now()
 					w.cluster.ReplicationEvents().Publish(dcp.ReplicationCrashed{
-						Link:   dcp.Replication{Bucket: "orders", Producer: nodeA, Consumer: nodeN},
+						Bucket: "orders", Producer: nodeA, Consumer: nodeN,
 						Reason: &dcp.CrashError{Role: dcp.RoleConsumer, Err: errInjected},
 					})
 					synctest.Wait()
@@ -520,7 +520,7 @@ func TestHistory_18_AnAbandonedTakeoverLeavesExactlyOneActive(t *testing.T) {
 		"refused": func(context.Context, *moveWorld) error { return errInjected },
 		"its connection is lost": func(_ context.Context, w *moveWorld) error {
 			w.cluster.ReplicationEvents().Publish(dcp.ReplicationCrashed{
-				Link:   dcp.Replication{Bucket: "orders", Producer: nodeA, Consumer: nodeN},
+				Bucket: "orders", Producer: nodeA, Consumer: nodeN,
 				Reason: &dcp.CrashError{Role: dcp.RoleConsumer, Err: errInjected},
 			})
 			return errInjected

@@ -223,7 +223,7 @@ func TestAReplicationThatCrashesAtAnyPoint(t *testing.T) {
 	failed := 0
 	everyPoint(t, func(t *testing.T, fc *fakeCluster, at int) {
 		crash := dcp.ReplicationCrashed{
-			Link:   dcp.Replication{Bucket: "orders", Producer: "n1", Consumer: "n2"},
+			Bucket: "orders", Producer: "n1", Consumer: "n2",
 			Reason: &dcp.CrashError{Role: dcp.RoleConsumer, Err: errInjected},
 		}
 		var reported time.Time

@@ -141,7 +141,7 @@ func TestACrashEndsAPausedRebalance(t *testing.T) {
 		require.NoError(t, run.Pause(t.Context()))
 		actortest.Elapse(time.Minute)
 		fc.cluster.ReplicationEvents().Publish(dcp.ReplicationCrashed{
-			Link:   dcp.Replication{Bucket: "orders", Producer: "n1", Consumer: "n2"},
+			Bucket: "orders", Producer: "n1", Consumer: "n2",
 			Reason: &dcp.CrashError{Role: dcp.RoleConsumer, Err: errInjected},
 		})
 		report, err := run.Wait(t.Context())

@@ -80,7 +80,7 @@ func Tree(ctx context.Context, sup *actors.PID) (Node, error) {
 	if err != nil {
 		return Node{}, err
 	}
-	root := Node{ChildInfo: ChildInfo{ID: l.name, PID: sup, Type: TypeSupervisor, State: alive.String(), Since: l.since}}
+	root := Node{ID: l.name, PID: sup, Type: TypeSupervisor, State: alive.String(), Since: l.since}
 	root.describe()
 	q := treeQuery{left: make(map[*Node]bool)}
 	q.enter(&root, l)

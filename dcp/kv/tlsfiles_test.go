@@ -148,7 +148,7 @@ func TestInvalidTLSFilesKeepLastValidConfig(t *testing.T) {
 			require.NoError(t, err)
 			assert.Equal(t, 1, strings.Count(out.String(), "tls_files_restored"))
 			assert.Equal(t, 2, strings.Count(out.String(), "\n"), out.String())
-			for _, line := range strings.Fields(string(key)) {
+			for line := range strings.FieldsSeq(string(key)) {
 				assert.NotContains(t, out.String()+err2text(bad), line)
 			}
 		})
@@ -241,7 +241,7 @@ func TestTLSFilesLeakNoSecrets(t *testing.T) {
 		fmt.Fprintf(&out, verb+"\n", files)
 	}
 	slog.New(slog.NewJSONHandler(&out, nil)).Info("x", "files", files)
-	for _, line := range strings.Fields(string(key)) {
+	for line := range strings.FieldsSeq(string(key)) {
 		assert.NotContains(t, out.String(), line)
 	}
 	secret := fmt.Sprintf("%v", config.Certificates[0].PrivateKey)

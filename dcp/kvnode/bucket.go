@@ -369,8 +369,10 @@ func nextField(config string, stop byte) (field, rest string, found bool) {
 // parseBucketConfig parses "key=value" pairs separated by semicolons. It returns false for a pair
 // without "=", or an invalid value.
 func parseBucketConfig(config string) (bucketSettings, bool) {
-	s := bucketSettings{vbuckets: defaultVBuckets, quota: defaultQuota, traffic: true}
-	s.DurableCopies = 3 // the default of engines
+	s := bucketSettings{
+		vbuckets: defaultVBuckets, quota: defaultQuota, traffic: true,
+		DurableCopies: 3,
+	} // the default of engines
 	for config != "" {
 		if config[0] == ';' {
 			config = config[1:]

@@ -190,8 +190,8 @@ func TestTransactionsAreAtomic(t *testing.T) {
 	file := b.flusher.file
 	h := header{State: mcbp.VBucketActive, Log: newFailoverLog(), High: 1, SnapStart: 1, SnapEnd: 1}
 	writes := changesOf([]inFlightBatch{
-		{batch: batch{vb: 3, fresh: true, header: h, write: []*item{{key: "k", seqno: 1}}}},
-		{batch: batch{vb: 4, fresh: true, header: h}},
+		{vb: 3, fresh: true, header: h, write: []*item{{key: "k", seqno: 1}}},
+		{vb: 4, fresh: true, header: h},
 	})
 	require.ErrorIs(t, file.Write(writes, func() error { return errFrozen }), errFrozen)
 	ids, err := file.VBuckets(8)

@@ -223,8 +223,7 @@ func (l *itemLog) keep(wanted func(entry) bool) {
 // newestFirst lists all items. The log must not change meanwhile.
 func (l *itemLog) newestFirst() iter.Seq2[address, entry] {
 	return func(yield func(address, entry) bool) {
-		for number := len(l.blocks) - 1; number >= 0; number-- {
-			block := l.blocks[number]
+		for number, block := range slices.Backward(l.blocks) {
 			for end := len(block); end > 0; {
 				e, start := entryBefore(block, end)
 				if block[start] == entryInUse && !yield(address(number)<<blockShift|address(end), e) {

@@ -241,9 +241,9 @@ func (a *scramAccount) derive(password string) (scram.StoredCredentials, error) 
 	stored := newHash()
 	stored.Write(keyed(newHash, salted, "Client Key"))
 	return scram.StoredCredentials{
-		KeyFactors: scram.KeyFactors{Salt: string(salt), Iters: a.iterations},
-		StoredKey:  stored.Sum(nil),
-		ServerKey:  keyed(newHash, salted, "Server Key"),
+		Salt: string(salt), Iters: a.iterations,
+		StoredKey: stored.Sum(nil),
+		ServerKey: keyed(newHash, salted, "Server Key"),
 	}, nil
 }
 

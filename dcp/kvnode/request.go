@@ -424,7 +424,7 @@ func (s *featureSet) add(f mcbp.Feature) { *s |= 1 << f }
 
 // list returns the features in ascending order.
 func (s featureSet) list() (features []mcbp.Feature) {
-	for f := mcbp.Feature(0); f < 64; f++ {
+	for f := range mcbp.Feature(64) {
 		if s.has(f) {
 			features = append(features, f)
 		}

@@ -269,7 +269,7 @@ func (c *Client) Failover(ctx context.Context, request cluster.FailoverRequest) 
 // GracefulFailover starts a rebalance that moves the actives off working nodes, and
 // then fails them over.
 func (c *Client) GracefulFailover(ctx context.Context, nodes []string) (Started, error) {
-	request := FailoverRequest{FailoverRequest: cluster.FailoverRequest{Nodes: nodes}, Graceful: true}
+	request := FailoverRequest{Nodes: nodes, Graceful: true}
 	return call[Started](ctx, c, http.MethodPost, "/failover", request)
 }
 
@@ -281,7 +281,7 @@ func (c *Client) CheckFailover(ctx context.Context, request cluster.FailoverRequ
 
 // CheckGracefulFailover is like [Client.CheckFailover], for a graceful failover.
 func (c *Client) CheckGracefulFailover(ctx context.Context, nodes []string) (Failover, error) {
-	request := FailoverRequest{FailoverRequest: cluster.FailoverRequest{Nodes: nodes}, Graceful: true}
+	request := FailoverRequest{Nodes: nodes, Graceful: true}
 	return call[Failover](ctx, c, http.MethodPost, "/failover/check", request)
 }
 

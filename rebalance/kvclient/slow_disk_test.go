@@ -57,8 +57,10 @@ func keepWriting(writers int, period, maxPause time.Duration, write func(writer 
 
 func TestSlowDurableWritesResetNoConnections(t *testing.T) {
 	const writers = 10
-	bucket := rebalance.BucketConfig{VBuckets: 1}
-	bucket.MinDurability = "persistToMajority"
+	bucket := rebalance.BucketConfig{
+		VBuckets:      1,
+		MinDurability: "persistToMajority",
+	}
 	for _, name := range []string{"Set", "Do"} {
 		t.Run(name, func(t *testing.T) {
 			withSlowWrites(t, bucket, fault.Rule{Do: fault.SlowDisk{For: 400 * time.Millisecond}}, func(t *testing.T, c *distant) {

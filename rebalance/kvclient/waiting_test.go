@@ -39,7 +39,7 @@ func withDeadNode(t *testing.T, minimum string, test func(*testing.T, *rebalance
 		kit, manager := rebalancetest.Open(t, rebalancetest.Options{}, rebalance.BucketConfig{Name: "orders", VBuckets: 6, Replicas: 1})
 		m, err := manager.Map(t.Context(), "orders")
 		require.NoError(t, err)
-		edit := rebalance.BucketEdit{BucketSettings: rebalance.BucketSettings{MinDurability: minimum}}
+		edit := rebalance.BucketEdit{MinDurability: minimum}
 		_, err = manager.EditBucket(t.Context(), "orders", edit)
 		require.NoError(t, err)
 		actortest.Elapse(time.Second)
@@ -470,7 +470,7 @@ func TestWritesStayInOrderWhenTheMinimumDurabilityIsRaised(t *testing.T) {
 				batch := []mcbp.Packet{setPacket(stuck, ""), setPacket(k, "older")}
 				_, err := client.Batch(t.Context(), batch) // a new connection would fetch the map
 				require.NoError(t, err)
-				edit := rebalance.BucketEdit{BucketSettings: rebalance.BucketSettings{MinDurability: "majority"}}
+				edit := rebalance.BucketEdit{MinDurability: "majority"}
 				go func() {
 					_, err := manager.EditBucket(t.Context(), "orders", edit)
 					assert.NoError(t, err)
@@ -494,7 +494,7 @@ func TestWritesStayInOrderWhenTheMinimumDurabilityIsRaised(t *testing.T) {
 func TestWritesStayInOrderWhenTheMinimumDurabilityIsLoweredAgain(t *testing.T) {
 	withDeadNode(t, "none", func(t *testing.T, kit *rebalancetest.Kit, manager *rebalance.Cluster, key func(string) string) {
 		setMinimum := func(minimum string) {
-			edit := rebalance.BucketEdit{BucketSettings: rebalance.BucketSettings{MinDurability: minimum}, Confirm: true}
+			edit := rebalance.BucketEdit{MinDurability: minimum, Confirm: true}
 			_, err := manager.EditBucket(t.Context(), "orders", edit)
 			assert.NoError(t, err)
 		}

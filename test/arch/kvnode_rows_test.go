@@ -39,7 +39,7 @@ func TestEveryListedNodeBehaviourHasTest(t *testing.T) {
 	for line := range strings.Lines(readDoc(t, "dcp/kvnode/testdata/behaviour.txt")) {
 		if names, ok := strings.CutPrefix(line, "\t"); ok {
 			statement = ""
-			for _, name := range strings.Fields(names) {
+			for name := range strings.FieldsSeq(names) {
 				function, conversation, _ := strings.Cut(name, "/")
 				assert.Containsf(t, tests, function, "no test %s", name)
 				if function == "TestObserved" {

@@ -32,7 +32,7 @@ func TestEveryBenchmarkSetupRuns(t *testing.T) {
 func TestMedianAndRatio(t *testing.T) {
 	require.Equal(t, int64(3), median([]int64{9, 1, 3}))
 	require.Zero(t, median([]int64(nil)))
-	r := row{figure: figure{name: "a", unit: micros, target: target{0.5, ratioAtMost}}}
+	r := row{name: "a", unit: micros, target: target{0.5, ratioAtMost}}
 	r.rounds = [...][]float64{{1, 2, 3}, {4, 4, 4}, {2, 2, 2}}
 	require.Equal(t, []float64{0.25, 0.5, 0.75}, r.byRounds(raw))
 	require.Contains(t, r.verdict(), "met")

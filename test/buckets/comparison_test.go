@@ -119,7 +119,7 @@ func TestARaisedLimitStartsAComparisonAtOnce(t *testing.T) {
 		d := newDamaged(t, 1, func(c *rebalance.Config) { c.VerifyInterval = 7 * 24 * time.Hour })
 		limit := func(ttl cluster.Lifetime) {
 			_, err := d.Cluster.EditBucket(d.Ctx, "orders",
-				rebalance.BucketEdit{BucketSettings: cluster.BucketSettings{MaxTTL: ttl}, Confirm: true})
+				rebalance.BucketEdit{MaxTTL: ttl, Confirm: true})
 			require.NoError(t, err)
 		}
 		revision := func() uint64 {

@@ -28,7 +28,7 @@ func newExpiring(t *testing.T) *damaged {
 	require.NoError(t, d.Set("lost", "{}"))
 	limit := func(ttl cluster.Lifetime) {
 		_, err := d.Cluster.EditBucket(d.Ctx, "orders",
-			rebalance.BucketEdit{BucketSettings: cluster.BucketSettings{MaxTTL: ttl}, Confirm: true})
+			rebalance.BucketEdit{MaxTTL: ttl, Confirm: true})
 		require.NoError(t, err)
 	}
 	chain := d.Map()[d.vb]

@@ -114,7 +114,7 @@ func (e *testEnv) cut(a, b string, cut bool) { e.bed.Cut(a, b, cut) }
 // start starts a node on a host. A new disk is e.t.TempDir().
 func (e *testEnv) start(name, host, disk string) *machine {
 	e.t.Helper()
-	m := &machine{Node: rebalance.Node{Name: name, Addr: host + enginePort}, host: host, disk: disk}
+	m := &machine{Name: name, Addr: host + enginePort, host: host, disk: disk}
 	m.engine = e.bed.StartEngine(name, host, filepath.Join(disk, "data"), func(o *kvnode.Options) { o.Hooks = e.earlyEnd.For(name) })
 	e.t.Cleanup(func() { e.stop(m) }) // the test may have replaced the agent
 	if e.agents {

@@ -76,7 +76,7 @@ func readFullTable(t *testing.T) map[tableEntry]bool {
 		for line := range strings.SplitSeq(lines, "\n") {
 			switch {
 			case strings.HasPrefix(line, "    "):
-				for _, entry.command = range strings.Fields(line) {
+				for entry.command = range strings.FieldsSeq(line) {
 					entries[entry] = true
 				}
 			case strings.HasPrefix(line, "  "):

@@ -347,7 +347,7 @@ func TestACollectionCannotReturnToItsLimitAfterARaiseThatTheStoreHasLost(t *test
 func TestCopiesThatMissedARaiseThatTheStoreHasLostAreRebuilt(t *testing.T) {
 	onRoutes(t, false, func(t *testing.T, r *rewound) {
 		limit := func(limit rebalance.Lifetime) {
-			_, err := r.Cluster.EditBucket(r.Ctx, "orders", rebalance.BucketEdit{BucketSettings: rebalance.BucketSettings{MaxTTL: limit}})
+			_, err := r.Cluster.EditBucket(r.Ctx, "orders", rebalance.BucketEdit{MaxTTL: limit})
 			require.NoError(t, err)
 		}
 		limit("1000s")

@@ -3,6 +3,7 @@ package rebalances
 import (
 	"context"
 	"fmt"
+	"maps"
 	"testing"
 	"time"
 
@@ -58,9 +59,7 @@ func TestNoWriteIsLostWhileNodesComeAndGo(t *testing.T) {
 			written := w.Write(100, "first ")
 			writers := w.StartWriters(2)
 			report := w.Rebalance(rebalance.Request{Keep: test.keep})
-			for key, value := range writers.Stop() {
-				written[key] = value
-			}
+			maps.Copy(written, writers.Stop())
 			require.NoError(t, report.Err)
 			assert.Subset(t, test.keep, w.Map().Nodes())
 			w.RequireDocuments(written)

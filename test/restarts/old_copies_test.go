@@ -184,7 +184,7 @@ func TestARaiseOfTheMaximumTTLCostsAFailedOverNodeItsCopiesOnlyOnce(t *testing.T
 		_, away, _ := f.withDocuments(rebalance.Persistent)
 		f.failOver(away)
 		for _, limit := range []rebalance.Lifetime{"1h", "none"} {
-			edit := rebalance.BucketEdit{BucketSettings: rebalance.BucketSettings{MaxTTL: limit}, Confirm: true}
+			edit := rebalance.BucketEdit{MaxTTL: limit, Confirm: true}
 			_, err := f.manager.EditBucket(t.Context(), "b", edit)
 			require.NoError(t, err)
 		}

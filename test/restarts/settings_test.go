@@ -91,7 +91,7 @@ func TestSettingsOnWhichEnginesDisagreeAreLeftToTheOperator(t *testing.T) {
 		c.restart("n1")
 		c.requireHealthy()
 		_, err := c.manager.EditBucket(t.Context(), "b", rebalance.BucketEdit{
-			BucketSettings: rebalance.BucketSettings{ConflictResolution: "seqno"},
+			ConflictResolution: "seqno",
 		})
 		require.ErrorIs(t, err, rebalance.ErrInvalidSetting)
 	})

@@ -323,7 +323,7 @@ func (h *history) changeMinimum(rng *rand.Rand) {
 }
 
 func (h *history) setMinimum(minimum string) error {
-	edit := rebalance.BucketEdit{BucketSettings: rebalance.BucketSettings{MinDurability: minimum}, Confirm: true}
+	edit := rebalance.BucketEdit{MinDurability: minimum, Confirm: true}
 	_, err := h.manager.EditBucket(h.t.Context(), "b", edit)
 	return err
 }

@@ -231,14 +231,14 @@ func parseOneCommand(cmd *commandLine, args []string) bool {
 	if len(args) == 0 || args[0] != strings.ToLower(args[0]) {
 		return false
 	}
-	name := "" // the field's name: AbortMove for abort-move
+	var name strings.Builder // the field's name: AbortMove for abort-move
 	for word := range strings.SplitSeq(args[0], "-") {
 		if word == "" {
 			return false
 		}
-		name += strings.ToUpper(word[:1]) + word[1:]
+		name.WriteString(strings.ToUpper(word[:1]) + word[1:])
 	}
-	field, found := reflect.TypeFor[commandLine]().FieldByName(name)
+	field, found := reflect.TypeFor[commandLine]().FieldByName(name.String())
 	if _, isCommand := field.Tag.Lookup("cmd"); !found || !isCommand {
 		return false
 	}

@@ -23,7 +23,7 @@ type hostFlags struct {
 // script translates the flags of "shearpin init" into those of "shearpin machines". It always sets
 // --script, because init prints its steps as a script instead of running them.
 func (f *hostFlags) script() planFlags {
-	return planFlags{folderFlags: folderFlags{Folder: cmp.Or(f.Folder, defaultFolder), SSHUser: f.SSHUser}, Script: true}
+	return planFlags{Folder: cmp.Or(f.Folder, defaultFolder), SSHUser: f.SSHUser, Script: true}
 }
 
 func (c *initCommand) wholeCluster() bool {

@@ -114,7 +114,7 @@ func (f *rollingFlags) roll(work deploy.Rolling, s streams) int {
 			return exit
 		}
 	}
-	anyLeader := waitCommand{managerFlags: managerFlags{Config: f.Folder}, Timeout: min(f.Timeout, time.Minute), Verbose: true}
+	anyLeader := waitCommand{Config: f.Folder, Timeout: min(f.Timeout, time.Minute), Verbose: true}
 	status, exit := anyLeader.await(s)
 	if exit != exitComplete {
 		return exit

@@ -25,7 +25,7 @@ func settledCluster() (*layout.Cluster, client.Status) {
 	status.State, status.Buckets = rebalance.Idle, []rebalance.BucketStatus{{Name: "orders", Replicas: 1, Checked: time.Unix(1, 0)}}
 	for _, name := range []string{"n0", "n1", "n2"} {
 		cluster.Hosts = append(cluster.Hosts, layout.Host{Name: name, Address: name + ".test"})
-		status.Members = append(status.Members, rebalance.Member{Node: rebalance.Node{Name: name}, Membership: rebalance.Active})
+		status.Members = append(status.Members, rebalance.Member{Name: name, Membership: rebalance.Active})
 		status.Nodes = append(status.Nodes, rebalance.NodeStatus{Node: name, State: rebalance.NodeUp})
 	}
 	return cluster, status

@@ -36,7 +36,7 @@ func TestTheNextStepOfARetirementFollowsFromTheStatus(t *testing.T) {
 				status.State = rebalance.State(strings.ReplaceAll(name, "-", " "))
 				continue
 			}
-			member := rebalance.Member{Node: rebalance.Node{Name: name}, Membership: rebalance.Active}
+			member := rebalance.Member{Name: name, Membership: rebalance.Active}
 			node := rebalance.NodeStatus{Node: name, State: rebalance.NodeDown, Since: now.Add(-minDowntime)}
 			switch state {
 			case "up":
@@ -57,7 +57,7 @@ func TestTheNextStepOfARetirementFollowsFromTheStatus(t *testing.T) {
 func TestRetiringADrainedNodeThatIsDownNeedsNoFlag(t *testing.T) {
 	var status client.Status
 	status.Buckets = make([]rebalance.BucketStatus, 1)
-	status.Members = []rebalance.Member{{Node: rebalance.Node{Name: "a"}, Membership: rebalance.FailedOver}}
+	status.Members = []rebalance.Member{{Name: "a", Membership: rebalance.FailedOver}}
 	status.Nodes = []rebalance.NodeStatus{{Node: "a", State: rebalance.NodeDown, Problem: rebalance.NodeRefused}}
 	var command nodesRetireCommand
 	next := retirement{remove: []string{"a"}}

@@ -52,7 +52,7 @@ func TestAddBackWaitsAgainWhileTheNodeLoads(t *testing.T) {
 				if node.Reason != "" {
 					node.Problem = rebalance.NodeWarmingUp
 				}
-				web.Answer(w, http.StatusOK, client.Status{Status: rebalance.Status{Nodes: []rebalance.NodeStatus{node}}})
+				web.Answer(w, http.StatusOK, client.Status{Nodes: []rebalance.NodeStatus{node}})
 			case int(requests.Add(1)) <= len(test.reasons):
 				web.Answer(w, http.StatusGatewayTimeout, client.Refusal{
 					Error: &client.Problem{Code: client.CodeNodeNotReady, Text: "not ready"},

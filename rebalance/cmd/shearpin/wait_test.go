@@ -22,7 +22,7 @@ import (
 func TestWaitNamesEachUnmetCondition(t *testing.T) {
 	const healthy, balanced, serving = "healthy", "balanced", "serving"
 	member := func(name string) rebalance.Member {
-		return rebalance.Member{Node: rebalance.Node{Name: name}, Membership: rebalance.Active}
+		return rebalance.Member{Name: name, Membership: rebalance.Active}
 	}
 	for name, c := range map[string]struct {
 		change func(*rebalance.Status)
@@ -155,12 +155,12 @@ func TestControlCharactersInErrorsAreEscaped(t *testing.T) {
 // The cluster is healthy without the node, but a rolling restart should not go on to the next one.
 func TestWaitNamesTheNodesThatAreFailedOver(t *testing.T) {
 	manager := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
-		web.Answer(w, http.StatusOK, client.Status{Status: rebalance.Status{
+		web.Answer(w, http.StatusOK, client.Status{
 			State: rebalance.Idle, Nodes: []rebalance.NodeStatus{{Node: "n0", State: rebalance.NodeUp}},
-			Members: []rebalance.Member{{Node: rebalance.Node{Name: "n0"}, Membership: rebalance.Active}, {
-				Node: rebalance.Node{Name: "n1"}, Membership: rebalance.FailedOver,
+			Members: []rebalance.Member{{Name: "n0", Membership: rebalance.Active}, {
+				Name: "n1", Membership: rebalance.FailedOver,
 			}},
-		}})
+		})
 	}))
 	defer manager.Close()
 	token := filepath.Join(t.TempDir(), "token")

@@ -169,7 +169,7 @@ func TestBackupIsFullIfTheTombstoneAgeWasLowerMeanwhile(t *testing.T) {
 		w.put(0, 10, 16)
 		w.create(backup.Schedule{})
 		for _, age := range []cluster.Lifetime{"1m", "default"} {
-			edit := cluster.BucketEdit{BucketSettings: cluster.BucketSettings{TombstoneAge: age}}
+			edit := cluster.BucketEdit{TombstoneAge: age}
 			_, err := w.cluster.EditBucket(w.Context(), "orders", edit)
 			require.NoError(w, err)
 			actortest.Elapse(time.Minute)

@@ -292,7 +292,7 @@ func (c *catchUp) readTarget(ctx context.Context) (err error) {
 	for _, p := range c.Positions {
 		x.VBuckets = append(x.VBuckets, vbucket{position: p})
 	}
-	reader := &creation{bucket: c.bucket, entry: entry{dir: c.path(trashName), index: x}, saved: time.Now(), expirations: true}
+	reader := &creation{bucket: c.bucket, dir: c.path(trashName), index: x, saved: time.Now(), expirations: true}
 	reader.followsMoves = c.hasWritten
 	if err = os.RemoveAll(reader.dir); err == nil {
 		err = os.Mkdir(reader.dir, 0o700)

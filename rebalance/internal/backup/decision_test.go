@@ -96,7 +96,7 @@ func TestWhichBackupsHaveTheDocumentsOfAnEmptiedVBucket(t *testing.T) {
 	} {
 		var entries []entry
 		for text := range strings.FieldsSeq(backups) {
-			x := &index{Finished: time.Unix(1, 0), VBuckets: []vbucket{{position: position{UUID: uint64(text[0] - '0')}}}}
+			x := &index{Finished: time.Unix(1, 0), VBuckets: []vbucket{{UUID: uint64(text[0] - '0')}}}
 			if strings.HasSuffix(text, "!") {
 				x.Emptied = []uint16{0}
 			} else if strings.HasSuffix(text, "?") {
@@ -132,7 +132,7 @@ func TestFinalVersionsDoNotDependOnMemoryLimit(t *testing.T) {
 // Another client writes the key between any two requests. No request may be one that would replace
 // its document.
 func TestRestoreNeverOverwritesConcurrentlyCreatedDocument(t *testing.T) {
-	w := &write{change: change{key: []byte("\x00k"), rev: 3, cas: 100}, step: opAddWithMeta}
+	w := &write{key: []byte("\x00k"), rev: 3, cas: 100, step: opAddWithMeta}
 	answer := func(status mcbp.Status, deleted uint32, cas uint64) outcome {
 		extras := binary.BigEndian.AppendUint64(append(binary.BigEndian.AppendUint32(nil, deleted), make([]byte, 8)...), 8)
 		result, err := w.handleAnswer((&mcbp.Packet{Magic: mcbp.MagicResponse, Status: status, Extras: extras, CAS: cas}).Frame(), Policy{})

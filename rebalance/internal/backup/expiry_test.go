@@ -32,7 +32,7 @@ func TestTheDefaultCollectionsLimitIsRestoredOrReported(t *testing.T) {
 		"documents":     {3600, func(w *world) { w.set("copy", 0, "own", 0) }, "has no maxTTL, but the backup has one of 3600"},
 		"another limit": {3600, func(w *world) { w.limitDefault("copy", 7200) }, "7200 seconds, but the backup has one of 3600"},
 		"a lower max_ttl": {3600, func(w *world) {
-			edit := cluster.BucketEdit{BucketSettings: cluster.BucketSettings{MaxTTL: "1m"}, Confirm: true}
+			edit := cluster.BucketEdit{MaxTTL: "1m", Confirm: true}
 			_, err := w.cluster.EditBucket(w.Context(), "copy", edit)
 			require.NoError(w, err)
 		}, "has no maxTTL"},
@@ -120,7 +120,7 @@ func TestTheBucketsLimitIsCheckedBeforeCollectionsAreCreated(t *testing.T) {
 		w.set("orders", 8, "permanent", 0)
 		w.set("orders", 8, "brief", 600)
 		w.create(backup.Schedule{})
-		limit := cluster.BucketEdit{BucketSettings: cluster.BucketSettings{MaxTTL: "1h"}, Confirm: true}
+		limit := cluster.BucketEdit{MaxTTL: "1h", Confirm: true}
 		_, err := w.cluster.EditBucket(w.Context(), "copy", limit)
 		require.NoError(w, err)
 		_, err = backup.Restore(w.Context(), backup.Source{Folder: w.folder}, w.access("copy"), backup.Policy{}, nil)

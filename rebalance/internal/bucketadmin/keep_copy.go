@@ -49,7 +49,7 @@ func (a *Admin) KeepCopy(
 	}
 	order := rebalancer.Order{
 		Kind: rebalancer.KeepCopy, Chosen: chains,
-		Request: cluster.Request{Buckets: []string{bucket}, AllowLoss: choice.AllowLoss},
+		Buckets: []string{bucket}, AllowLoss: choice.AllowLoss,
 	}
 	if err := a.Orchestrator.RefuseWaiting(ctx, order.Request); err != nil {
 		return nil, err

@@ -15,11 +15,11 @@ import (
 )
 
 func changeOf(epoch uint64, vb uint16) workercmd.Change {
-	return workercmd.DeleteCopy{Token: workercmd.Token{Epoch: epoch}, VB: vb}
+	return workercmd.DeleteCopy{Epoch: epoch, VB: vb}
 }
 
 func changeOfAll(epoch uint64) workercmd.Change {
-	return workercmd.Release{Token: workercmd.Token{Epoch: epoch}}
+	return workercmd.Release{Epoch: epoch}
 }
 
 func preparedWorker(t *testing.T, epoch uint64) *machine {

@@ -56,9 +56,10 @@ type (
 )
 
 func newProcess(o Options, bucket, node string, r Replications) *process {
-	return &process{callers: map[int]actors.From{}, worker: worker{
+	return &process{
+		callers: map[int]actors.From{},
 		Options: o, bucket: bucket, node: node, replications: r, log: o.Log.With("part", "agent", "bucket", bucket, "node", node),
-	}}
+	}
 }
 
 // Init opens the worker's own connections. They close with it, which ends any request that it still

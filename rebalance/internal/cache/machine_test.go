@@ -20,10 +20,11 @@ func newTestCache() *testCache {
 	full := health.Memory{Used: 80, Quota: 100, Full: 93, Items: 1, Ephemeral: health.Ephemeral{
 		TombstoneAge: 24 * time.Hour, LowWatermark: defaultLow, HighWatermark: defaultHigh, Unevictable: 75,
 	}}
-	return &testCache{machine: machine{}, facts: facts{
-		at: time.Unix(0, 0), quota: 100, chains: vbmap.Map{{"n0", "n1"}, {"n2", vbmap.Undefined}},
+	return &testCache{
+		machine: machine{},
+		at:      time.Unix(0, 0), quota: 100, chains: vbmap.Map{{"n0", "n1"}, {"n2", vbmap.Undefined}},
 		nodes: map[string]health.Memory{"n0": full, "n1": full, "n2": full},
-	}}
+	}
 }
 
 func (c *testCache) edit(node string, f func(m *health.Memory)) {

@@ -35,8 +35,6 @@ func has(quota uint64, free *uint64, ejects health.Ejection, vbs ...uint16) Node
 	return n
 }
 
-func bytes(n uint64) *uint64 { return &n }
-
 // moving takes vb 0 and 1 from a to b and c, which have one copy each.
 func moving(b, c Node) Bucket {
 	return Bucket{
@@ -67,7 +65,7 @@ func TestJudge(t *testing.T) {
 		bucket Bucket
 		want   []cluster.NodeRoom
 	}{
-		"each node by itself": {moving(has(200, bytes(100), nothing, 2), has(199, bytes(99), nothing, 3)), []cluster.NodeRoom{
+		"each node by itself": {moving(has(200, new(uint64(100)), nothing, 2), has(199, new(uint64(99)), nothing, 3)), []cluster.NodeRoom{
 			memory("b", cluster.RoomEnough, 100, 100), disk("b", cluster.RoomEnough, 100, 100),
 			memory("c", cluster.RoomShort, 100, 99), disk("c", cluster.RoomShort, 100, 99),
 		}},
@@ -76,20 +74,20 @@ func TestJudge(t *testing.T) {
 			memory("c", cluster.RoomEnough, 100, 100), disk("c", cluster.RoomUnknown, 100, 0),
 		}},
 		"values that can be ejected need no room": {
-			moving(has(40, bytes(900), values, 2), has(39, bytes(900), values, 3)), []cluster.NodeRoom{
+			moving(has(40, new(uint64(900)), values, 2), has(39, new(uint64(900)), values, 3)), []cluster.NodeRoom{
 				memory("b", cluster.RoomEjects, 100, 0), disk("b", cluster.RoomEnough, 100, 900),
 				memory("c", cluster.RoomShort, 20, 19), disk("c", cluster.RoomEnough, 100, 900),
 			},
 		},
-		"nor do documents": {moving(has(1, bytes(900), documents, 2), has(1000, bytes(900), documents, 3)), []cluster.NodeRoom{
+		"nor do documents": {moving(has(1, new(uint64(900)), documents, 2), has(1000, new(uint64(900)), documents, 3)), []cluster.NodeRoom{
 			memory("b", cluster.RoomEjects, 100, 0), disk("b", cluster.RoomEnough, 100, 900),
 			memory("c", cluster.RoomEnough, 0, 1000), disk("c", cluster.RoomEnough, 100, 900),
 		}},
 		"copies from an earlier time are there already": {
-			moving(has(200, bytes(0), nothing, 0, 2), has(100, bytes(0), nothing, 1, 3)), []cluster.NodeRoom{},
+			moving(has(200, new(uint64(0)), nothing, 0, 2), has(100, new(uint64(0)), nothing, 1, 3)), []cluster.NodeRoom{},
 		},
 		"copies that go make room": {
-			moving(has(300, bytes(0), nothing, 2, 8, 9), has(200, bytes(0), nothing, 3, 9)), []cluster.NodeRoom{},
+			moving(has(300, new(uint64(0)), nothing, 2, 8, 9), has(200, new(uint64(0)), nothing, 3, 9)), []cluster.NodeRoom{},
 		},
 		"a node that doesn't have the bucket gets its quota": {
 			joining(), []cluster.NodeRoom{memory("b", cluster.RoomShort, 200, 150), disk("b", cluster.RoomUnknown, 200, 0)},
@@ -102,7 +100,7 @@ func TestJudge(t *testing.T) {
 }
 
 func TestBucketsShareTheDisk(t *testing.T) {
-	orders := moving(has(900, bytes(150), health.EjectsNothing, 2), has(900, bytes(900), health.EjectsNothing, 3))
+	orders := moving(has(900, new(uint64(150)), health.EjectsNothing, 2), has(900, new(uint64(900)), health.EjectsNothing, 3))
 	items := orders
 	items.Name = "items"
 	for _, room := range Judge([]Bucket{orders, items}) {
@@ -118,12 +116,12 @@ func TestBucketsShareTheDisk(t *testing.T) {
 // That includes the verdicts for the nodes that get its copies. A shortage that is certain is still
 // reported.
 func TestUnresponsiveNodeMakesCapacityVerdictsUnknown(t *testing.T) {
-	b := moving(has(200, bytes(100), health.EjectsNothing, 2), has(200, bytes(100), health.EjectsNothing, 3))
+	b := moving(has(200, new(uint64(100)), health.EjectsNothing, 2), has(200, new(uint64(100)), health.EjectsNothing, 3))
 	delete(b.Nodes, "a")
 	for _, room := range Judge([]Bucket{b}) {
 		assert.Equal(t, cluster.RoomUnknown, room.Verdict, room)
 	}
-	b = moving(has(200, bytes(100), health.EjectsNothing, 2), has(10, bytes(10), health.EjectsNothing, 3))
+	b = moving(has(200, new(uint64(100)), health.EjectsNothing, 2), has(10, new(uint64(10)), health.EjectsNothing, 3))
 	delete(b.Nodes, "b")
 	verdicts := map[string]cluster.RoomVerdict{}
 	for _, room := range Judge([]Bucket{b}) {
@@ -147,7 +145,7 @@ func TestANodeLacksCapacityExactlyIfItsFutureCopiesDoNotFit(t *testing.T) {
 		want := map[string]bool{}
 		for _, name := range names {
 			room := rapid.Uint64Range(1, 12).Draw(t, "room")
-			b.Nodes[name] = has(room*size, bytes(1<<40), health.EjectsNothing, before[name]...)
+			b.Nodes[name] = has(room*size, new(uint64(1<<40)), health.EjectsNothing, before[name]...)
 			if uint64(len(after[name])) > room && len(after[name]) > len(before[name]) {
 				want[name] = true
 			}
@@ -176,7 +174,7 @@ func TestAQuotaBeyondPhysicalMemoryAddsNoCapacity(t *testing.T) {
 
 func TestBucketsShareDiskSpaceOnlyWithinFileSystem(t *testing.T) {
 	on := func(device uint64) Bucket {
-		b := has(1000, bytes(size), health.EjectsNothing, 2)
+		b := has(1000, new(uint64(size)), health.EjectsNothing, 2)
 		b.Usage.Disk.Device = device
 		return moving(b, has(1000, nil, health.EjectsNothing, 3))
 	}
@@ -186,12 +184,12 @@ func TestBucketsShareDiskSpaceOnlyWithinFileSystem(t *testing.T) {
 }
 
 func TestANodeThatOnlyDropsCopiesReceivesNothing(t *testing.T) {
-	replicas := has(size, bytes(0), health.EjectsDocuments, 0, 1, 2)
+	replicas := has(size, new(uint64(0)), health.EjectsDocuments, 0, 1, 2)
 	for vb := range replicas.Copies {
 		replicas.Copies[vb] = Size{Items: 10, MemoryBytes: 1, DiskBytes: size, NonResident: 10}
 	}
 	assert.Empty(t, Judge([]Bucket{{
 		Map: vbmap.Map{{"a", "b"}, {"a", "b"}, {"a", "b"}}, Target: vbmap.Map{{"a", "b"}, {"b", "a"}, {"a", ""}},
-		Nodes: map[string]Node{"a": has(1000, bytes(0), health.EjectsDocuments, 0, 1, 2), "b": replicas},
+		Nodes: map[string]Node{"a": has(1000, new(uint64(0)), health.EjectsDocuments, 0, 1, 2), "b": replicas},
 	}}))
 }

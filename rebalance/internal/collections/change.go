@@ -74,7 +74,7 @@ func read(ctx context.Context, b Bucket) (*round, error) {
 	if err != nil {
 		return nil, err
 	}
-	r := &round{facts: facts{record: record, silent: servers}, bucket: b, allServers: servers}
+	r := &round{record: record, silent: servers, bucket: b, allServers: servers}
 	var answered []Node
 	answered, r.unread = b.Read(ctx, record)
 	hasNoAnswers := len(answered) == 0 && r.unread != nil

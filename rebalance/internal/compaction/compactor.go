@@ -202,7 +202,7 @@ func (p *process) addResult(m ended) {
 	}
 	sum := p.done[m.file.bucketOnNode]
 	if sum == nil {
-		sum = &outcome{Result: Result{Bucket: m.file.Bucket, Node: m.file.Node}}
+		sum = &outcome{Bucket: m.file.Bucket, Node: m.file.Node}
 		p.done[m.file.bucketOnNode] = sum
 	}
 	switch {

@@ -27,7 +27,7 @@ func pairsWith(expiries ...[2]uint32) (pairs []comparedPair, compare func(verify
 		return verify.Compare(on(r.Active), on(r.Node), verify.Expiries{}, nil)
 	}
 	for node := 1; node < len(expiries); node++ {
-		p := comparedPair{Replica: verify.Replica{VB: 7, Active: "n0", Node: fmt.Sprint("n", node)}}
+		p := comparedPair{VB: 7, Active: "n0", Node: fmt.Sprint("n", node)}
 		p.Result, p.err = compare(p.Replica)
 		pairs = append(pairs, p)
 	}

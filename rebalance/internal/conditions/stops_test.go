@@ -150,7 +150,7 @@ func TestEverythingBlocksAStopUnlessItIsExcused(t *testing.T) {
 	} {
 		s, b := status{State: cluster.Idle}, bucket{Name: "orders", Replicas: 1, Checked: time.Unix(1, 0)}
 		for _, node := range []string{"n0", "n1", "n10"} {
-			s.Members = append(s.Members, cluster.Member{Node: cluster.Node{Name: node}, Membership: cluster.Active})
+			s.Members = append(s.Members, cluster.Member{Name: node, Membership: cluster.Active})
 			s.Nodes = append(s.Nodes, cluster.NodeStatus{Node: node, State: cluster.NodeUp})
 		}
 		test.change(&s, &b)

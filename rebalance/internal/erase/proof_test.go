@@ -30,8 +30,10 @@ func TestTheAgeOfCopiesIsOnlyJudgedByEvidence(t *testing.T) {
 		"failed over, with a branch":        {node: "out", logs: branches{0: {10}}, want: older},
 		"behind by two flushes":             {node: "behind", logs: branches{0: {5}}, want: unknown},
 	} {
-		h := holdings{copies: map[uint16]kv.VBucketInfo{}, branches: c.logs}
-		h.Admits = c.admits
+		h := holdings{
+			copies: map[uint16]kv.VBucketInfo{}, branches: c.logs,
+			Admits: c.admits,
+		}
 		for vb := range c.logs {
 			h.copies[vb] = kv.VBucketInfo{HighSeqno: 7}
 			if c.isEmpty {

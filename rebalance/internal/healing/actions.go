@@ -39,9 +39,10 @@ func (a *attempt) request(p plan) catalog.Failover {
 	for _, step := range a.seen {
 		why = append(why, step.Text)
 	}
-	return catalog.Failover{Kind: catalog.AutomaticFailover, FailoverRequest: cluster.FailoverRequest{
+	return catalog.Failover{
+		Kind:  catalog.AutomaticFailover,
 		Nodes: p.nodes, Who: catalog.AutomaticOrigin, Reason: strings.Join(why, "; "), RiskDurable: !*a.basis.Settings.KeepDurable,
-	}}
+	}
 }
 
 // try checks an automatic failover and carries it out. It returns the plan, and an error if the

@@ -151,7 +151,7 @@ func (fc *fakeCluster) sayf(format string, args ...any) {
 
 func (fc *fakeCluster) join(name, group string) {
 	fc.Members = append(fc.Members, cluster.Node{Name: name, Group: group})
-	fc.Nodes = append(fc.Nodes, node{Node: health.Node{Name: name, State: cluster.NodeUp}, HasAgent: true, Connected: true})
+	fc.Nodes = append(fc.Nodes, node{Name: name, State: cluster.NodeUp, HasAgent: true, Connected: true})
 }
 
 func (fc *fakeCluster) create(name string, replicas int, on []cluster.Node) {

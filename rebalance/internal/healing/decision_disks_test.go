@@ -8,7 +8,6 @@ import (
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
-	"github.com/shearpin/shearpin/rebalance/internal/health"
 	"github.com/shearpin/shearpin/rebalance/internal/rebalancer"
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
@@ -18,7 +17,7 @@ import (
 func withFreeSpace(percentages ...uint64) *facts {
 	f := &facts{At: origin, Frozen: 5 * time.Second}
 	for i, free := range percentages {
-		n := node{Node: health.Node{Name: string(rune('a' + i)), State: cluster.NodeUp}, BadDisk: i == 0}
+		n := node{Name: string(rune('a' + i)), State: cluster.NodeUp, BadDisk: i == 0}
 		n.DiskFreeKnown, n.DiskFree, n.DiskSize = true, free, 100
 		f.Nodes = append(f.Nodes, n)
 	}

@@ -26,7 +26,7 @@ func markedCluster() *facts {
 	}
 	f.Settings.StopRebalance = new(true)
 	for _, name := range []string{"a", "b", "c"} {
-		f.Nodes = append(f.Nodes, node{Node: health.Node{Name: name, State: cluster.NodeUp}, HasAgent: true, Connected: true})
+		f.Nodes = append(f.Nodes, node{Name: name, State: cluster.NodeUp, HasAgent: true, Connected: true})
 	}
 	f.Nodes[0].Machine.Stop = handover.Stop{ID: "1", Deadline: origin.Add(time.Minute)}
 	f.Marked = f.Nodes[:1]
@@ -117,7 +117,7 @@ func TestAStopOnlyWaitsForWhatARollingRestartMayHaveCaused(t *testing.T) {
 	}
 	dead := func(f *facts) {
 		takenOut(f)
-		f.Away = []node{{Node: health.Node{Name: "c", State: cluster.NodeDown, Problem: cluster.NodeRefused}}}
+		f.Away = []node{{Name: "c", State: cluster.NodeDown, Problem: cluster.NodeRefused}}
 		f.Returns = []catalog.PendingReturn{{Node: "c"}}
 	}
 	tooFewNodes := func(f *facts) { f.Buckets[0].Map = vbmap.Map{{"a", "b", "c", ""}} }

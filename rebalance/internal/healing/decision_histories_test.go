@@ -15,7 +15,6 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
 	"github.com/shearpin/shearpin/rebalance/internal/handover"
-	"github.com/shearpin/shearpin/rebalance/internal/health"
 	"github.com/shearpin/shearpin/rebalance/internal/rebalancer"
 	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 	"github.com/shearpin/shearpin/rebalance/store"
@@ -185,7 +184,7 @@ func (w *world) isOff(name string) bool {
 }
 
 func (w *world) node(name string) node {
-	n := node{Node: health.Node{Name: name, State: cluster.NodeUp}, Heard: w.now, HasAgent: true, Connected: true}
+	n := node{Name: name, State: cluster.NodeUp, Heard: w.now, HasAgent: true, Connected: true}
 	n.Machine.Reported = true
 	if c := w.hosts[name].call; c != nil {
 		n.Machine.Stop = c.Stop
@@ -246,7 +245,7 @@ func (w *world) takeSurvey(f *facts) survey {
 	bucket.Map.Moving = len(vbmap.Diff(w.chains, wholeMap))
 	s.Status.Buckets = []cluster.BucketStatus{bucket}
 	for _, name := range hostNames {
-		n, member := w.node(name), cluster.Member{Node: cluster.Node{Name: name}, Membership: cluster.Active}
+		n, member := w.node(name), cluster.Member{Name: name, Membership: cluster.Active}
 		if slices.Contains(w.failedOver, name) {
 			member.Membership = cluster.FailedOver
 		}
@@ -471,7 +470,7 @@ func calling(name string, kind handover.Kind, timeout time.Duration) event {
 			return
 		}
 		hasBegun := h.call != nil && h.call.hasBegun
-		h.call = &call{Stop: handover.Stop{ID: fmt.Sprint(w.now, kind, timeout), Deadline: w.now.Add(timeout), Kind: kind}}
+		h.call = &call{ID: fmt.Sprint(w.now, kind, timeout), Deadline: w.now.Add(timeout), Kind: kind}
 		h.call.began, h.call.hasBegun = w.now, hasBegun
 		w.wasHindered = w.wasHindered || kind != handover.Permission || timeout < ampleCall
 	}}

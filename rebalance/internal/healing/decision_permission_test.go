@@ -14,7 +14,6 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
 	"github.com/shearpin/shearpin/rebalance/internal/handover"
-	"github.com/shearpin/shearpin/rebalance/internal/health"
 	"github.com/shearpin/shearpin/rebalance/internal/rebalancer"
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
@@ -46,7 +45,7 @@ func TestACallForPermissionWaitsUntilItsDeadlineAndStopsNothing(t *testing.T) {
 	for cause, change := range map[string]func(*facts){
 		"nodes are up: b":     func(f *facts) { f.Nodes[1].State = cluster.NodeDown },
 		"nodes are up: c":     func(f *facts) { f.Nodes[2].Connected = false },
-		"nodes are up: d":     func(f *facts) { f.Out = []node{{Node: health.Node{Name: "d", State: cluster.NodeDown}}} },
+		"nodes are up: d":     func(f *facts) { f.Out = []node{{Name: "d", State: cluster.NodeDown}} },
 		"not back yet: b":     func(f *facts) { f.Nodes[1].Machine.Stop.ID = "2" },
 		"not back yet: c":     func(f *facts) { f.Returns = []catalog.PendingReturn{{Node: "c", Planned: true}} },
 		"yet to be restored":  func(f *facts) { f.Buckets[0].Map = vbmap.Failover(f.Buckets[0].Map, "c") },
@@ -78,7 +77,7 @@ func TestACallForPermissionWaitsUntilItsDeadlineAndStopsNothing(t *testing.T) {
 func TestARefusalForLackOfBalanceAsksForARebalance(t *testing.T) {
 	f := askingCluster(handover.Permission)
 	f.Survey.Status.Buckets = []cluster.BucketStatus{{Name: "orders", Checked: origin, Map: cluster.MapSummary{Moving: 2}}}
-	f.Survey.Status.Members = []cluster.Member{{Node: cluster.Node{Name: "a"}, Membership: cluster.Active}}
+	f.Survey.Status.Members = []cluster.Member{{Name: "a", Membership: cluster.Active}}
 	why := f.surveyed(f.Nodes[0], &stopProgress{phase: stopWaiting})
 	require.ErrorContains(t, why, "2 vbuckets have to move")
 	assert.Contains(t, wayOutOf(why), "Rebalance")
@@ -230,7 +229,7 @@ func TestAnAdvisoryStopLeavesButFailsIfTheOtherDisksDoNotCatchUp(t *testing.T) {
 func TestOnlyANodesCurrentFailoverLeavesWorkToDo(t *testing.T) {
 	toDo := func(h catalog.Healing, wasHandover bool) string {
 		h.Incidents = []cluster.Incident{{Nodes: []string{"a"}, Planned: wasHandover}}
-		out := cluster.Member{Node: cluster.Node{Name: "a"}, Membership: cluster.FailedOver}
+		out := cluster.Member{Name: "a", Membership: cluster.FailedOver}
 		return incidents(&catalog.ClusterDocument{Members: []cluster.Member{out}, Healing: h}, nil)[0].ToDo
 	}
 	for _, wasHandover := range []bool{true, false} {

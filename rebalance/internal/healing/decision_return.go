@@ -67,7 +67,7 @@ func (d *decision) planReturns() {
 }
 
 func (d *decision) planReturn(p catalog.PendingReturn) plannedReturn {
-	r := plannedReturn{Return: cluster.Return{Node: p.Node, At: d.fitAt(p.Node, p.Earlier)}}
+	r := plannedReturn{Node: p.Node, At: d.fitAt(p.Node, p.Earlier)}
 	if p.Planned {
 		r.At = d.HealthySince[p.Node]
 	}

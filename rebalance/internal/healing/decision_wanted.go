@@ -178,7 +178,7 @@ func (d *decision) offerRebalance() {
 	dropsReplicas := len(g.Wanted) < len(needed) && slices.ContainsFunc(g.Buckets, g.isTooSmallFor)
 	offer := func(keep, remove []string) {
 		s := &step{kind: rebalanceStep, nodes: keep, save: g.names(func(m member) bool { return m.isActive && d.mayDiscard(m) })}
-		s.order = rebalancer.Order{Kind: rebalancer.Reconciliation, Request: cluster.Request{Keep: keep, Remove: remove}, Discard: s.save}
+		s.order = rebalancer.Order{Kind: rebalancer.Reconciliation, Keep: keep, Remove: remove, Discard: s.save}
 		s.order.Abandoned = g.names(func(m member) bool { return !m.isWanted && m.isDead() })
 		d.offer(s)
 	}

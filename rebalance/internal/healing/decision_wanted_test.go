@@ -70,7 +70,7 @@ func factsOf(text string) *facts {
 
 func addNode(f *facts, b *cluster.BucketStatus, words []string) {
 	name, addr, moves := strings.Cut(words[0], "@")
-	m := cluster.Member{Node: cluster.Node{Name: name, Addr: name}, Membership: cluster.Active}
+	m := cluster.Member{Name: name, Addr: name, Membership: cluster.Active}
 	wanted, status := m.Node, cluster.NodeStatus{Node: name, State: cluster.NodeUp}
 	if moves {
 		wanted.Addr = addr

@@ -176,7 +176,7 @@ func (s *Service) edit(ctx context.Context, edit func(*catalog.Healing)) error {
 func (s *Service) Status() cluster.AutoFailover {
 	auto := cluster.AutoFailover{AutoFailoverSettings: s.current()}
 	if auto.Mode == cluster.AutoFailoverOff {
-		return cluster.AutoFailover{AutoFailoverSettings: cluster.AutoFailoverSettings{Mode: auto.Mode}}
+		return cluster.AutoFailover{Mode: auto.Mode}
 	}
 	healing := s.Members.Latest().Healing
 	auto.Decision, auto.Count = s.decision.Load(), healing.Count

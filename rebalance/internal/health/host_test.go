@@ -85,7 +85,7 @@ func TestACleanStopIsNotFlapping(t *testing.T) {
 		c.pass(2*time.Second, c.refuses)
 		c.expect(t, cluster.NodeDown, cluster.NodeRefused)
 		c.pass(20*time.Second, func() {
-			c.handleMeasurement("n1", reading{Report{Report: hoststat.Report{Time: c.now.Add(offset), Stopped: stopped}}, c.now, c.now})
+			c.handleMeasurement("n1", reading{Report{Time: c.now.Add(offset), Stopped: stopped}, c.now, c.now})
 			c.answers()
 		})
 	}

@@ -230,7 +230,7 @@ func (m *machine) follow(names []string, now time.Time) {
 	for _, name := range names {
 		n := m.nodes[name]
 		if n == nil {
-			n = &node{Node: Node{Name: name, State: cluster.NodeUnknown, Since: now}}
+			n = &node{Name: name, State: cluster.NodeUnknown, Since: now}
 		}
 		known[name] = n
 	}

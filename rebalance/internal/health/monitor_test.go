@@ -25,7 +25,6 @@ import (
 	"github.com/shearpin/shearpin/dcp/kvnode"
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance/cluster"
-	"github.com/shearpin/shearpin/rebalance/internal/util/hoststat"
 	"github.com/shearpin/shearpin/supervisor"
 	"github.com/shearpin/shearpin/test/long"
 )
@@ -99,7 +98,7 @@ func (c *fakeConnection) Usage(context.Context, []string) (map[string]Usage, err
 }
 
 func (c *fakeConnection) Machine(context.Context) (*Report, error) {
-	return &Report{Report: hoststat.Report{Time: time.Now()}}, nil
+	return &Report{Time: time.Now()}, nil
 }
 func (c *fakeConnection) Done() <-chan struct{} { return c.done }
 func (c *fakeConnection) Close() error {

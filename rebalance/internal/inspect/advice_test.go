@@ -57,7 +57,7 @@ func TestAFailoverIsOnlyAdvisedIfAnotherNodeHasACopy(t *testing.T) {
 		var members []cluster.Member
 		var statuses []cluster.NodeStatus
 		for _, name := range []string{"n0", "n1", "n2", "n3", "n4", "n5"} {
-			members = append(members, cluster.Member{Node: cluster.Node{Name: name}, Membership: cluster.Active})
+			members = append(members, cluster.Member{Name: name, Membership: cluster.Active})
 			status := cluster.NodeStatus{Node: name, State: cluster.NodeUp}
 			if problem := c.down[name]; problem != "" {
 				status.State, status.Problem = cluster.NodeDown, problem
@@ -120,11 +120,11 @@ func TestTheStatusAdvisesTheNextStepAfterAFailover(t *testing.T) {
 			var members []cluster.Member
 			var statuses []cluster.NodeStatus
 			for _, node := range c.active {
-				members = append(members, cluster.Member{Node: cluster.Node{Name: node}, Membership: cluster.Active})
+				members = append(members, cluster.Member{Name: node, Membership: cluster.Active})
 				statuses = append(statuses, cluster.NodeStatus{Node: node, State: cluster.NodeUp})
 			}
 			if c.failed != "" {
-				members = append(members, cluster.Member{Node: cluster.Node{Name: "n9"}, Membership: cluster.FailedOver})
+				members = append(members, cluster.Member{Name: "n9", Membership: cluster.FailedOver})
 				statuses = append(statuses, cluster.NodeStatus{Node: "n9", State: c.failed})
 			}
 			got := ""
@@ -140,7 +140,7 @@ func TestTheStatusAdvisesTheNextStepAfterAFailover(t *testing.T) {
 // The failover would be refused, because the restarting node may have the only other copy.
 func TestNoRepeatedFailoverIsAdvisedWhileASurvivorRestarts(t *testing.T) {
 	members := []cluster.Member{
-		{Node: cluster.Node{Name: "n0"}, Membership: cluster.Active}, {Node: cluster.Node{Name: "n9"}, Membership: cluster.FailedOver},
+		{Name: "n0", Membership: cluster.Active}, {Name: "n9", Membership: cluster.FailedOver},
 	}
 	statuses := []cluster.NodeStatus{
 		{Node: "n0", State: cluster.NodeDown, Problem: cluster.NodeNoBucket}, {Node: "n9", State: cluster.NodeUp},
@@ -152,9 +152,9 @@ func TestNoRepeatedFailoverIsAdvisedWhileASurvivorRestarts(t *testing.T) {
 }
 
 func TestNoRebalanceIsAdvisedWhileABucketWaitsForAFullDisk(t *testing.T) {
-	members := []cluster.Member{{Node: cluster.Node{Name: "n9"}, Membership: cluster.FailedOver}}
+	members := []cluster.Member{{Name: "n9", Membership: cluster.FailedOver}}
 	for _, node := range []string{"n0", "n1"} {
-		members = append(members, cluster.Member{Node: cluster.Node{Name: node}, Membership: cluster.Active})
+		members = append(members, cluster.Member{Name: node, Membership: cluster.Active})
 	}
 	statuses := []cluster.NodeStatus{{Node: "n9", State: cluster.NodeUp, Problem: cluster.NodeFull}}
 	docs := []store.BucketDoc{{Replicas: 1, Map: vbmap.Map{{"n9", ""}}, Servers: []string{"n0", "n1", "n9"}}}
@@ -165,9 +165,9 @@ func TestNoRebalanceIsAdvisedWhileABucketWaitsForAFullDisk(t *testing.T) {
 
 func TestAddBackIsNotAdvisedForANodeWithAFullDisk(t *testing.T) {
 	for want, active := range map[string][]string{"shearpin rebalance": {"n0", "n1"}, "shearpin nodes add NAME=HOST:PORT": {"n0"}} {
-		members := []cluster.Member{{Node: cluster.Node{Name: "n9"}, Membership: cluster.FailedOver}}
+		members := []cluster.Member{{Name: "n9", Membership: cluster.FailedOver}}
 		for _, node := range active {
-			members = append(members, cluster.Member{Node: cluster.Node{Name: node}, Membership: cluster.Active})
+			members = append(members, cluster.Member{Name: node, Membership: cluster.Active})
 		}
 		statuses := []cluster.NodeStatus{{Node: "n9", State: cluster.NodeUp, Problem: cluster.NodeFull}}
 		ways := adviceForMissingCopies([]store.BucketDoc{{Replicas: 1, Map: vbmap.Map{{"n0", ""}}}}, members, statuses, false, nil)

@@ -42,7 +42,7 @@ func TestAdviceAllowsForUnfinishedWork(t *testing.T) {
 		"the diverged copy isn't in its way": {cluster.Status{Buckets: diverged("n0"), Advice: remedies(rebalance)}, remedies(rebalance)},
 	} {
 		test.status.Members = []cluster.Member{
-			{Node: cluster.Node{Name: "n0"}, Membership: cluster.FailedOver}, {Node: cluster.Node{Name: "n1"}, Membership: cluster.Active},
+			{Name: "n0", Membership: cluster.FailedOver}, {Name: "n1", Membership: cluster.Active},
 		}
 		assert.Equal(t, test.want, allowForUnfinishedWork(test.status), name)
 	}

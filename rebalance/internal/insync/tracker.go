@@ -176,12 +176,10 @@ type node struct {
 // New returns an empty tracker, for a bucket about which nothing has been stored yet.
 func New() *Tracker {
 	return &Tracker{
-		facts: facts{
-			gaps: map[Key]Gap{}, unadmitted: map[Key]uint64{}, departed: map[uint16][]string{}, inherited: map[uint16]inheritance{},
-			deleted: map[Key]deletedCopy{}, incarnations: map[string]incarnation{}, traces: map[string]branchSummary{},
-			savedUntil: map[string]time.Time{}, silent: map[string]bool{}, purges: map[uint16]purge{},
-		},
-		evidence: evidence{nodes: map[string]*node{}, heard: map[link]time.Time{}, goals: map[Key]uint64{}, proofs: map[uint16]proof{}},
+		gaps: map[Key]Gap{}, unadmitted: map[Key]uint64{}, departed: map[uint16][]string{}, inherited: map[uint16]inheritance{},
+		deleted: map[Key]deletedCopy{}, incarnations: map[string]incarnation{}, traces: map[string]branchSummary{},
+		savedUntil: map[string]time.Time{}, silent: map[string]bool{}, purges: map[uint16]purge{},
+		nodes: map[string]*node{}, heard: map[link]time.Time{}, goals: map[Key]uint64{}, proofs: map[uint16]proof{},
 	}
 }
 

@@ -202,7 +202,7 @@ func TestFilesOfFormat1AreRead(t *testing.T) {
 func TestAFileIsEitherCurrentOrEmpty(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "records")
 	record := func(count uint64, value string) Copy {
-		r := Record{Version: Version{Count: count, Digest: digestOf([]byte(value))}, Value: []byte(value)}
+		r := Record{Count: count, Digest: digestOf([]byte(value)), Value: []byte(value)}
 		return Copy{Origin: "origin", Records: map[string]Record{UsersKey: r}}
 	}
 	f, err := OpenFile(path)

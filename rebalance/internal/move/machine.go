@@ -113,7 +113,7 @@ func (m *Machine) requests(step cluster.Step) (all []request) {
 		// Request the streams without naming an owner, so that the node's replication manager
 		// reopens them if they are lost. This gives up any ownership that the move has, and doesn't
 		// interrupt open streams.
-		return each(p.Follow, workercmd.SetStream{Token: workercmd.Token{Epoch: m.token.Epoch}, VB: vb, Producer: p.To})
+		return each(p.Follow, workercmd.SetStream{Epoch: m.token.Epoch, VB: vb, Producer: p.To})
 	case cluster.StepDelete:
 		return each(p.Drop, workercmd.DeleteCopy{Token: m.token, VB: vb})
 	case cluster.StepUndoTopology:

@@ -267,7 +267,7 @@ func (s *Set) sendChanges(name string, n *setNode) {
 	// Leave [workercmd.Token].Owner empty. An owner would take control of every retained stream,
 	// even for vbuckets that aren't moving, and the node would stop reopening those streams by
 	// itself.
-	apply := workercmd.ApplyStates{Token: workercmd.Token{Epoch: s.epoch, Load: n.load}, Retain: n.retain}
+	apply := workercmd.ApplyStates{Epoch: s.epoch, Load: n.load, Retain: n.retain}
 	var states []call
 	streams := map[string][]call{} // by owner
 	for _, c := range n.changes {
@@ -290,7 +290,7 @@ func (s *Set) sendChanges(name string, n *setNode) {
 		s.send(name, apply, states...)
 	}
 	for _, owner := range slices.Sorted(maps.Keys(streams)) {
-		open := workercmd.OpenStreams{Token: workercmd.Token{Epoch: s.epoch, Owner: owner}, Streams: map[uint16]string{}, Resume: true}
+		open := workercmd.OpenStreams{Epoch: s.epoch, Owner: owner, Streams: map[uint16]string{}, Resume: true}
 		for _, c := range streams[owner] {
 			open.Streams[c.move.plan.VB] = c.move.plan.From
 		}

@@ -298,7 +298,7 @@ func (e *Engines) Release(ctx context.Context, node cluster.Node) {
 // Load reads the cluster's identity from the store, or creates it.
 func (e *Engines) Load(ctx context.Context) error {
 	for {
-		known := knownIdentity{ClusterIdentity: cluster.ClusterIdentity{UUID: NewUUID()}}
+		known := knownIdentity{UUID: NewUUID()}
 		revision, err := catalog.ReadJSON(ctx, e.store, identityKey, &known)
 		if err = catalog.IgnoreNotFound(err); err != nil {
 			return err
@@ -347,8 +347,8 @@ func (e *Engines) Claim(ctx context.Context, except []string) error {
 	nodes := lists.Exclude(members, except...)
 	was := e.Identity.Load()
 	known := knownIdentity{
-		ClusterIdentity: cluster.ClusterIdentity{UUID: NewUUID(), Name: was.Name},
-		Former:          lists.Union(was.Former, []string{was.UUID}), FormerNodes: members,
+		UUID: NewUUID(), Name: was.Name,
+		Former: lists.Union(was.Former, []string{was.UUID}), FormerNodes: members,
 	}
 	for _, name := range nodes {
 		err := e.problem(name)

@@ -17,7 +17,7 @@ import (
 func TestAFormerUUIDIsAcceptedFromFormerMembersOnly(t *testing.T) {
 	e := &Engines{}
 	e.Identity.Store(&knownIdentity{
-		ClusterIdentity: cluster.ClusterIdentity{UUID: "new"}, Former: []string{"old"}, FormerNodes: []string{"n2"},
+		UUID: "new", Former: []string{"old"}, FormerNodes: []string{"n2"},
 	})
 	assert.Nil(t, e.checkNotForeign("n2", publish.Identity{ClusterUUID: "old"}))
 	assert.Nil(t, e.checkNotForeign("n9", publish.Identity{ClusterUUID: "new"}))

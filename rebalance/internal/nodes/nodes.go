@@ -123,7 +123,7 @@ func New(o Options, unguarded enginecmd.Send) *Nodes {
 	}
 	n.Warmups = &Warmups{send: send, limits: o.Limits, last: map[bucketOn]warmup{}}
 	n.Creator = &Creator{
-		Configs: Configs{store: o.Store, buckets: o.Buckets}, reported: &n.Reported,
+		store: o.Store, buckets: o.Buckets, reported: &n.Reported,
 		members: o.Members, router: o.Router, guard: n.Guard, mirror: o.Mirror, warmups: n.Warmups,
 		bucketLocks: bucketLocks, toWatcher: toWatcher, send: send, limits: o.Limits, log: o.Log,
 	}

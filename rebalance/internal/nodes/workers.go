@@ -285,7 +285,7 @@ func (w *Workers) endOldStreams(ctx context.Context, bucket, node string, epoch 
 		}
 	}
 	if _, err := w.Ask(ctx, 0, bucket, node,
-		workercmd.EndStreams{Token: workercmd.Token{Epoch: epoch}, Producers: old.Producers}); err != nil {
+		workercmd.EndStreams{Epoch: epoch, Producers: old.Producers}); err != nil {
 		return err
 	}
 	return w.members.Change(ctx, func(doc *catalog.ClusterDocument) error {

@@ -497,8 +497,8 @@ func newUnfinished(request rebalancer.Order, report cluster.Report) *unfinishedR
 // fields Graceful, RebuildOnly and Chosen.
 func (u *unfinishedRebalance) order(report cluster.Report) rebalancer.Order {
 	order := rebalancer.Order{
-		Kind:     rebalancer.Rebalance,
-		Request:  cluster.Request{Keep: u.Keep, Buckets: u.Buckets, Remove: u.Remove, Who: report.Who, Reason: report.Reason},
+		Kind: rebalancer.Rebalance,
+		Keep: u.Keep, Buckets: u.Buckets, Remove: u.Remove, Who: report.Who, Reason: report.Reason,
 		Graceful: u.Graceful, Targets: u.Targets, Fruitless: u.Fruitless, Paused: u.Paused, RefusesExpiry: u.RefusesExpiry,
 	}
 	if len(u.Graceful) > 0 {

@@ -16,7 +16,7 @@ import (
 
 func TestRetryTransitions(t *testing.T) {
 	type machine = *retryMachine
-	request := rebalancer.Order{Request: cluster.Request{Keep: []string{"n0", "n1"}}}
+	request := rebalancer.Order{Keep: []string{"n0", "n1"}}
 	check := retryCheck{Buckets: "orders u1 1"}
 	failed := func(m machine) { m.handleRebalanceEnd("r1", cluster.Failed, request, cluster.NormalRebalance) }
 	pending := func(m machine) { failed(m); m.handleCheck(check, nil) }
@@ -63,7 +63,7 @@ func TestRetryTransitions(t *testing.T) {
 			{"another fails", another(cluster.Failed, request)},
 			{"another completes", another(cluster.Complete, request)},
 			{"another is stopped", another(cluster.Stopped, request)},
-			{"a plan fails", another(cluster.Failed, rebalancer.Order{Request: cluster.Request{Plan: &cluster.Plan{}}})},
+			{"a plan fails", another(cluster.Failed, rebalancer.Order{Plan: &cluster.Plan{}})},
 			{"the cluster is as it was", func(m machine) []retryEffect { return m.handleCheck(check, nil) }},
 			{"the cluster has changed", func(m machine) []retryEffect { return m.handleCheck(retryCheck{Buckets: "orders u2 1"}, nil) }},
 			{"the cluster cannot be read", func(m machine) []retryEffect { return m.handleCheck(retryCheck{}, errors.New("store")) }},

@@ -329,7 +329,7 @@ func (m *manifests) checkMayClear(ctx context.Context, node string) error {
 // manifest that it expects the node to have, so that a concurrent update can be detected. It
 // returns the same errors as the Write method of [collections.Bucket].
 func (p *Publisher) setManifest(ctx context.Context, bucket, node string, has uint64, m collections.Manifest) error {
-	set := enginecmd.SetManifest{Manifest: kv.Manifest{UID: m.UID, Text: m.Text()}}
+	set := enginecmd.SetManifest{UID: m.UID, Text: m.Text()}
 	result, err := enginecmd.Ask(ctx, p.Send, p.Limit, node, bucket, set)
 	switch {
 	case result.Newer && has < m.UID:

@@ -9,7 +9,6 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
-	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/rebalance/internal/collections"
 	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
 	"github.com/shearpin/shearpin/rebalance/store"
@@ -37,7 +36,7 @@ func TestAConcurrentChangeIsNotMistakenForALostManifest(t *testing.T) {
 	node := func(_ context.Context, _, _ string, o enginecmd.Order) error {
 		switch answer := o.Answer.(type) {
 		case *enginecmd.Manifest:
-			*answer = enginecmd.Manifest{Manifest: kv.Manifest{UID: has.UID, Text: has.Text()}, Copies: after.UID}
+			*answer = enginecmd.Manifest{UID: has.UID, Text: has.Text(), Copies: after.UID}
 			has = after
 		case *[]enginecmd.Stat:
 			*answer = []enginecmd.Stat{

@@ -20,7 +20,7 @@ func TestACrashOnlyAbortsTheMovesOfItsBucketAndServers(t *testing.T) {
 	moves := move.NewMover([]move.Plan{plan}, schedule.Limits{})
 	moves.Begin(false)
 	crash := func(bucket, consumer string) action {
-		e := dcp.ReplicationCrashed{Link: dcp.Replication{Bucket: bucket, Consumer: consumer}, Reason: io.EOF}
+		e := dcp.ReplicationCrashed{Bucket: bucket, Consumer: consumer, Reason: io.EOF}
 		return crashVerdict(moves, "orders", []string{"n0", "n1"}, e).action
 	}
 	assert.Equal(t, abortMoves, crash("orders", "n1"))

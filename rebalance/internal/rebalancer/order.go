@@ -84,7 +84,7 @@ func (k Kind) skipsRefused() bool { return !k.Automatic() && k != KeepCopy && k 
 // Order returns the [Order] that starts a rebalance of this kind on the given buckets. The kind
 // must be one that the manager starts automatically.
 func (k Kind) Order(reason string, buckets []string) Order {
-	return Order{Kind: k, Request: cluster.Request{Who: kinds[k].who, Reason: reason, Buckets: buckets}}
+	return Order{Kind: k, Who: kinds[k].who, Reason: reason, Buckets: buckets}
 }
 
 // Order is a request with options that only the manager itself sets.

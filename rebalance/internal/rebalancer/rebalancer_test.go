@@ -45,7 +45,7 @@ func TestACrashIsBlamedOnTheMoveThatUsedTheReplication(t *testing.T) {
 		{"n2", "n1", earlyEnd(9), []string{"replication n2→n1/0", "consumer connection crashed"}},
 	} {
 		err := crashCause(moves, dcp.ReplicationCrashed{
-			Link:   dcp.Replication{Bucket: "orders", Producer: test.producer, Consumer: test.consumer},
+			Bucket: "orders", Producer: test.producer, Consumer: test.consumer,
 			Reason: test.reason, VBs: dcp.NamedVBuckets(test.reason),
 		})
 		assert.Equal(t, test.want, cluster.Causes(err)[:len(test.want)])

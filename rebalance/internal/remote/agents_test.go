@@ -312,7 +312,7 @@ func TestAnswersWaitForEarlierEvents(t *testing.T) {
 		require.NoError(t, w.Start(t.Context(), "orders", "n1"))
 		synctest.Wait()
 		crash := dcp.ReplicationCrashed{
-			Link: dcp.Replication{Bucket: "orders", Producer: "n0", Consumer: "n1"}, Reason: dcp.ErrSocketClosed,
+			Bucket: "orders", Producer: "n0", Consumer: "n1", Reason: dcp.ErrSocketClosed,
 		}
 		n1.on("set_stream", func(wire.Request) (any, error) {
 			n1.publish(crash)
@@ -333,7 +333,7 @@ func TestLostEventsCountAsCrashes(t *testing.T) {
 		actortest.Elapse(2 * heartbeatInterval)
 		n1.stop()
 		for range 5 {
-			n1.publish(dcp.ReplicationUp{Link: dcp.Replication{Bucket: "orders", Producer: "n2", Consumer: "n1"}})
+			n1.publish(dcp.ReplicationUp{Bucket: "orders", Producer: "n2", Consumer: "n1"})
 		}
 		n1.mu.Lock()
 		n1.forgotten = 3
@@ -582,7 +582,7 @@ func TestAnUnreadableEventCountsAsLost(t *testing.T) {
 		n1 := w.agents["n1"]
 		require.NoError(t, w.Start(t.Context(), "orders", "n1"))
 		synctest.Wait()
-		up := dcp.ReplicationUp{Link: dcp.Replication{Bucket: "orders", Producer: "n2", Consumer: "n1"}}
+		up := dcp.ReplicationUp{Bucket: "orders", Producer: "n2", Consumer: "n1"}
 		n1.publish(up)
 		n1.publish(wire.StateSet{Bucket: strings.Repeat("x", maxLine)})
 		require.NoError(t, (<-w.ask("orders", "n1", workercmd.Query{})).Err)

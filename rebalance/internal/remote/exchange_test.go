@@ -9,8 +9,6 @@ import (
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
-
-	"github.com/shearpin/shearpin/rebalance/internal/remote/wire"
 )
 
 func TestCommandsSentCloseTogetherShareOneWrite(t *testing.T) {
@@ -20,7 +18,7 @@ func TestCommandsSentCloseTogetherShareOneWrite(t *testing.T) {
 		for id, delay := range map[string]time.Duration{"a": 0, "b": linger / 2, "c": 2 * linger} {
 			callers.Go(func() {
 				<-time.After(delay)
-				_, err := e.ask(t.Context(), outgoing{Request: wire.Request{ID: id}})
+				_, err := e.ask(t.Context(), outgoing{ID: id})
 				assert.ErrorIs(t, err, io.ErrUnexpectedEOF, "the exchange ends without an answer")
 			})
 		}

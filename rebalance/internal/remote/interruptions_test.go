@@ -84,7 +84,7 @@ func TestBrokenConnectionsNeitherRepeatNorReorderCommands(t *testing.T) {
 					vb := uint16(random.IntN(3))
 					asked[vb] = append(asked[vb], step)
 					answers = append(answers,
-						w.ask("orders", "n1", workercmd.SetStream{Token: workercmd.Token{Epoch: uint64(step)}, VB: vb}))
+						w.ask("orders", "n1", workercmd.SetStream{Epoch: uint64(step), VB: vb}))
 				}
 			}
 			for _, answered := range answers {

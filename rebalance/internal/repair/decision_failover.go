@@ -69,7 +69,7 @@ type FailoverDecision struct {
 func DecideFailover(c FailoverCase) FailoverDecision {
 	decision, hold := decideFailover(c)
 	if hold != nil {
-		return FailoverDecision{Decision: Decision{VB: c.VB, Hold: hold, Chain: c.Chain.Clone()}}
+		return FailoverDecision{VB: c.VB, Hold: hold, Chain: c.Chain.Clone()}
 	}
 	decision.VB = c.VB
 	decision.Promoted = decision.Chain.Active() != c.Chain.Active() && !decision.Lost
@@ -213,7 +213,7 @@ func (v *view) declareLost(unsafe bool, hold *Hold) (FailoverDecision, *Hold) {
 	if !unsafe {
 		return FailoverDecision{}, hold
 	}
-	return FailoverDecision{Decision: Decision{Chain: vbmap.Chain{}.Aligned(len(v.chain))}, Lost: true}, nil
+	return FailoverDecision{Chain: vbmap.Chain{}.Aligned(len(v.chain)), Lost: true}, nil
 }
 
 // chooseDespiteConflict promotes the most advanced candidate, although no copy has the data of all

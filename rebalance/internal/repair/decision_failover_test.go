@@ -47,9 +47,10 @@ type failoverModel struct {
 }
 
 func (m failoverModel) check() (what string, err error) {
-	c := FailoverCase{AllowUnsafe: m.unsafe, Case: Case{
-		Chain: m.chain, Servers: []string{"F", "B", "C"}, FailedOver: []string{"F"}, Copies: map[string]Copy{},
-	}}
+	c := FailoverCase{
+		AllowUnsafe: m.unsafe,
+		Chain:       m.chain, Servers: []string{"F", "B", "C"}, FailedOver: []string{"F"}, Copies: map[string]Copy{},
+	}
 	actives := 0
 	for node, kept := range m.copies {
 		c.Copies[node] = kept.Copy

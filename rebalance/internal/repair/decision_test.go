@@ -59,7 +59,7 @@ func TestDecisions(t *testing.T) {
 }
 
 func newCase(t *testing.T, d *datadriven.TestData) FailoverCase {
-	c := FailoverCase{Case: Case{VB: 7, Servers: []string{"A", "B", "C"}, Copies: map[string]Copy{}, Gaps: map[string]insync.Gap{}}}
+	c := FailoverCase{VB: 7, Servers: []string{"A", "B", "C"}, Copies: map[string]Copy{}, Gaps: map[string]insync.Gap{}}
 	var silent []string
 	for _, arg := range d.CmdArgs {
 		switch arg.Key {
@@ -147,7 +147,7 @@ func newCopy(t *testing.T, words []string) Copy {
 		switch what, value, _ := strings.Cut(detail, " "); what {
 		case "log":
 			c.FailoverLog = nil
-			for _, branch := range strings.Fields(value) {
+			for branch := range strings.FieldsSeq(value) {
 				uuid, began, _ := strings.Cut(branch, "@")
 				c.FailoverLog = append(c.FailoverLog, kv.FailoverEntry{UUID: number(uuid), Seqno: number(began)})
 			}

@@ -45,8 +45,8 @@ func fingerprint(seed maphash.Seed, v reflect.Value) (sum uint64) {
 			sum = fingerprint(seed, v.Elem())
 		}
 	case reflect.Struct:
-		for i := range v.NumField() {
-			sum = mix(sum, fingerprint(seed, v.Field(i)))
+		for _, field := range v.Fields() {
+			sum = mix(sum, fingerprint(seed, field))
 		}
 	case reflect.Slice, reflect.Array:
 		for i := range v.Len() {

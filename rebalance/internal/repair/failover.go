@@ -326,7 +326,7 @@ func (f *failover) decideAll(ctx context.Context, p *poll) []FailoverDecision {
 func (f *failover) decide(ctx context.Context, p *poll, vb uint16) FailoverDecision {
 	// In a large cluster, most vbuckets have no copy on the failed-over nodes. Skip [poll.caseOf]
 	// for them, because it loops over all nodes.
-	if c := (FailoverCase{Case: Case{VB: vb, Chain: p.doc.Map[vb], FailedOver: f.nodes}}); !c.isAffected() {
+	if c := (FailoverCase{VB: vb, Chain: p.doc.Map[vb], FailedOver: f.nodes}); !c.isAffected() {
 		return DecideFailover(c)
 	}
 	c := FailoverCase{Case: p.caseOf(vb), AllowUnsafe: f.risk == RiskAll, RiskDurable: f.risk == RiskDurable, Fed: map[string]string{}}

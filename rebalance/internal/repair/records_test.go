@@ -172,7 +172,7 @@ func TestFailedStoreWriteKeepsPollResultsAndIsRetried(t *testing.T) {
 
 func TestALossIsStillReportedIfItsAcknowledgementFails(t *testing.T) {
 	doc, full := store.BucketDoc{Name: "orders", UUID: "u", Map: vbmap.Map{{"n1"}}}, false
-	r := New(Env{Maps: fullStore{storedMaps{storedGaps: storedGaps{of: map[string]string{}}}, &full}})
+	r := New(Env{Maps: fullStore{storedMaps{of: map[string]string{}}, &full}})
 	require.NoError(t, r.Lose(t.Context(), doc, cluster.PossibleLoss{VBuckets: []uint16{0}}))
 	full = true
 	_, err := r.AcknowledgeLosses(t.Context(), doc)
@@ -219,7 +219,7 @@ func TestAMoveThatBuildsACopyStoresThePurgeSeqnoOfItsSource(t *testing.T) {
 			records := map[string]string{"orders": `{"uuid":"u","purged":{"seqnos":[5]},"gaps":[` + c.gaps + `]}`}
 			var asked []string
 			r := New(Env{
-				Maps: fullStore{storedMaps{storedGaps: storedGaps{of: records}}, &c.full}, Log: slog.New(slog.DiscardHandler),
+				Maps: fullStore{storedMaps{of: records}, &c.full}, Log: slog.New(slog.DiscardHandler),
 				Workers: purgingWorkers{read: func(node string) (map[uint16]uint64, error) {
 					asked = append(asked, node)
 					if c.silent {

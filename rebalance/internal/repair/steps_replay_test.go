@@ -119,7 +119,7 @@ func (r *replayer) replay(to *point) *point {
 	}
 	ctx, cancel := context.WithCancel(context.Background())
 	e.stopped, e.stop = ctx.Done(), cancel
-	e.manager = newManager(to.operation, to.remembers, &world{ticks: to.ticks, stored: stored{epoch: to.epoch}}, e.send)
+	e.manager = newManager(to.operation, to.remembers, &world{ticks: to.ticks, epoch: to.epoch}, e.send)
 	r.running = e
 	go func() { e.over <- e.manager.run(ctx) }()
 	return r.settle(to)

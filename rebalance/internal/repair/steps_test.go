@@ -463,7 +463,7 @@ func (x *explorer) happens(s *state, name string) (possible bool) {
 // firstState returns the beginning of the scene's stories, in a healthy cluster with some history.
 func (x *explorer) firstState(t *testing.T, left budget) state {
 	t.Helper()
-	s := state{world: world{stored: stored{chain: x.chain, servers: x.chain + x.spare, epoch: 1}}, manager: &point{}}
+	s := state{chain: x.chain, servers: x.chain + x.spare, epoch: 1, manager: &point{}}
 	for _, node := range listOf(s.servers) {
 		*s.node(node) = machine{up: true, agent: true}
 	}
@@ -624,7 +624,7 @@ func TestRandomStepsWithManyFaults(t *testing.T) {
 // that only b has now.
 func TestAFailoverAdmitsNoClientsToAnEngineThatHasRestarted(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		x := &explorer{replayer: newReplayer(), scenario: scenario{chain: "ab", first: operation{"failover", "a"}}, free: true}
+		x := &explorer{replayer: newReplayer(), chain: "ab", first: operation{"failover", "a"}, free: true}
 		defer x.stop()
 		s := x.firstState(t, budget{faults: 2, writes: 1, operations: 1})
 		s.acknowledge("ab")
@@ -645,7 +645,7 @@ func TestOneJanitorRunRepairsAnActiveThatChangedBeforeItsAdmission(t *testing.T)
 		for _, before := range [][]string{crashAndTouch, olderFilesAndTouch, slices.Concat(olderFilesAndTouch, withoutB)} {
 			synctest.Test(t, func(t *testing.T) {
 				x := &explorer{
-					replayer: newReplayer(), scenario: scenario{chain: chain, before: append(slices.Clone(before), "begin janitor")},
+					replayer: newReplayer(), chain: chain, before: append(slices.Clone(before), "begin janitor"),
 				}
 				defer x.stop()
 				s := x.firstState(t, budget{})
@@ -668,9 +668,9 @@ func TestOneJanitorRunRepairsAnActiveThatChangedBeforeItsAdmission(t *testing.T)
 // After its crash, a has its outdated active copy again. Each request of the janitor fails in turn.
 func TestTheJanitorAdmitsNoClientsToANodeThatItCouldNotCompare(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		x := &explorer{replayer: newReplayer(), scenario: scenario{chain: "abc", returns: true, before: []string{
+		x := &explorer{replayer: newReplayer(), chain: "abc", returns: true, before: []string{
 			"a is cut off", "a diverges", "begin failover a", "all faults end", "a is added back by command",
-		}}}
+		}}
 		defer x.stop()
 		s := x.firstState(t, budget{})
 		s.servers = "abc" // a has just joined

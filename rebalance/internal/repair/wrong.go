@@ -58,7 +58,7 @@ func (r *Repairer) withWrongCopies(ctx context.Context, bucket string, c Failove
 func (r *Repairer) Awaiting(ctx context.Context, doc store.BucketDoc, found findings.Bucket, nodes []string) (vbs []uint16) {
 	for i, chain := range doc.Map {
 		vb := uint16(i)
-		c := FailoverCase{Case: Case{VB: vb, Chain: chain, FailedOver: nodes, Finding: found[vb]}}
+		c := FailoverCase{VB: vb, Chain: chain, FailedOver: nodes, Finding: found[vb]}
 		if c.isAffected() && r.withWrongCopies(ctx, doc.Name, c).awaitsActive() != nil {
 			vbs = append(vbs, vb)
 		}

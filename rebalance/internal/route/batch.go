@@ -20,7 +20,7 @@ import (
 // If an answer is nil, the error gives the reason.
 func (c *Client) Send(ctx context.Context, m *Map, position int, requests []mcbp.Packet) ([]mcbp.Frame, error) {
 	return m.Scatter(position, requests, func(addr string, batch []mcbp.Packet) ([]mcbp.Frame, error) {
-		w := &call{group: group{kind: Read}, routed: m, addr: addr}
+		w := &call{kind: Read, routed: m, addr: addr}
 		answers, err := c.sendTo(ctx, w, batch)
 		// Nothing was sent, because connecting revealed a newer map. Try the same node again. Most
 		// vbuckets haven't moved, and the node answers NOT_MY_VBUCKET for the others.
@@ -103,7 +103,7 @@ func (c *Client) split(m *Map, requests []mcbp.Packet) map[part][]int {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	parts := groupBy(requests, func(request mcbp.Packet) part {
-		p := part{group: group{kind: PlainWrite}, addr: m.at(m.chains, request.VBucket, 0)}
+		p := part{kind: PlainWrite, addr: m.at(m.chains, request.VBucket, 0)}
 		if isDurable[string(request.Key)] {
 			p.group, p.sender = m.groupOf(DurableWrite, request.VBucket, false), senders[request.VBucket]
 		}

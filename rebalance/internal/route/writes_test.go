@@ -27,7 +27,7 @@ func TestLanesAreEmptyAfterTimeoutsAndPanics(t *testing.T) {
 		writers.Go(func() {
 			for i := range 50 {
 				ctx, cancel := context.WithTimeout(t.Context(), time.Duration(i)*20*time.Microsecond)
-				w := &call{group: group{kind: PlainWrite + Kind(i)%(kinds-1)}, routed: n.first, addr: n.node.Addr(), isBatch: i%2 == 0}
+				w := &call{kind: PlainWrite + Kind(i)%(kinds-1), routed: n.first, addr: n.node.Addr(), isBatch: i%2 == 0}
 				batch := []mcbp.Packet{
 					{Opcode: mcbp.OpDelete, Key: fmt.Append(nil, i%5)},
 					{Opcode: mcbp.OpDelete, Key: fmt.Append(nil, writer)},
@@ -88,7 +88,7 @@ func TestAPanicInSetLingerOnlyEndsTheConnection(t *testing.T) {
 func newNode(t *testing.T) *nodeWrites {
 	c := New(Options{})
 	t.Cleanup(c.Close)
-	n, first, err := c.enqueue(&call{group: group{kind: PlainWrite}})
+	n, first, err := c.enqueue(&call{kind: PlainWrite})
 	require.NoError(t, err)
 	n.release(first)
 	return n
@@ -111,11 +111,11 @@ func TestOnlyTheNextLockOfAKeyIsWoken(t *testing.T) {
 	n := newNode(t)
 	var locks []*keyLock
 	for _, kind := range []Kind{DurableWrite, PlainWrite, PlainWrite, DurableWrite, DurableWrite} {
-		locks = append(locks, n.enqueue(&call{group: group{kind: kind}, keys: []string{"k"}}))
+		locks = append(locks, n.enqueue(&call{kind: kind, keys: []string{"k"}}))
 	}
 	assert.Same(t, locks[1], locks[2], "plain writes share a lock")
 	for i, current := range locks {
-		n.release(n.enqueue(&call{group: group{kind: DurableWrite}, keys: []string{"other"}}))
+		n.release(n.enqueue(&call{kind: DurableWrite, keys: []string{"other"}}))
 		for _, later := range locks[i:] {
 			assert.Equal(t, later == current, later.phase == writing)
 		}
@@ -127,28 +127,28 @@ func TestALockThatWasOvertakenWaitsForThePlainWrite(t *testing.T) {
 	n := newNode(t)
 	var busy []*keyLock
 	for range maxLanes[DurableWrite] / 2 {
-		busy = append(busy, n.enqueue(&call{group: group{kind: DurableWrite}}))
+		busy = append(busy, n.enqueue(&call{kind: DurableWrite}))
 	}
-	durable := n.enqueue(&call{group: group{kind: DurableWrite}, keys: []string{"k"}})
-	batch := n.enqueue(&call{group: group{kind: PlainWrite}, keys: []string{"k"}, isBatch: true})
+	durable := n.enqueue(&call{kind: DurableWrite, keys: []string{"k"}})
+	batch := n.enqueue(&call{kind: PlainWrite, keys: []string{"k"}, isBatch: true})
 	assert.Equal(t, writing, batch.phase)
 	n.release(busy[0])
 	assert.Equal(t, overtaken, durable.phase)
-	later := n.enqueue(&call{group: group{kind: PlainWrite}, keys: []string{"k"}})
+	later := n.enqueue(&call{kind: PlainWrite, keys: []string{"k"}})
 	n.release(batch)
 	assert.Equal(t, writing, durable.phase)
 	assert.Equal(t, awaitingKeys, later.phase, "the durable write doesn't starve")
 }
 
 func TestOnlyRunningCallbacksArePassed(t *testing.T) {
-	waiting := &keyLock{call: &call{group: group{kind: Callback}}}
+	waiting := &keyLock{call: &call{kind: Callback}}
 	running := &keyLock{call: waiting.call, phase: writing, lane: &lane{session: new(session)}}
 	inDoubt := &keyLock{call: running.call, phase: writing, callsInDoubt: 1}
-	for _, w := range []*call{{group: group{kind: PlainWrite}}, {group: group{kind: DurableWrite}, isNested: true}} {
+	for _, w := range []*call{{kind: PlainWrite}, {kind: DurableWrite, isNested: true}} {
 		assert.Equal(t, 0, w.placeIn([]*keyLock{running, waiting}))
 		assert.Equal(t, 1, w.placeIn([]*keyLock{inDoubt, running}))
 		assert.Equal(t, 2, w.placeIn([]*keyLock{running, inDoubt}))
 	}
-	batch := &call{group: group{kind: PlainWrite}, isBatch: true}
+	batch := &call{kind: PlainWrite, isBatch: true}
 	assert.Equal(t, 1, batch.placeIn([]*keyLock{running}))
 }

@@ -27,7 +27,7 @@ type bucket struct {
 func newBucket() *bucket {
 	all := []string{"n0", "n1", "n2"}
 	doc := store.BucketDoc{UUID: "u", Servers: all, Map: vbmap.Map{{"n0", "n1"}, {"n1", "n2"}, {"n1", "n0"}, {"n2", "n0"}}}
-	b := &bucket{facts: facts{now: time.Unix(1e9, 0), doc: doc, members: all, idle: true}}
+	b := &bucket{now: time.Unix(1e9, 0), doc: doc, members: all, idle: true}
 	b.results = map[uint16][]cluster.ReplicaDifference{}
 	b.after(0)
 	return b

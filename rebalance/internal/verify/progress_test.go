@@ -89,5 +89,5 @@ func TestMovedReplicaGetsFreshVerdict(t *testing.T) {
 	moved.Map = vbmap.Map{{"a", "c"}}
 	moved.Answers["c"] = moved.Answers["b"]
 	assert.False(t, p.Add(moved, time.Time{}))
-	assert.Equal(t, []Verdict{{Replica: Replica{Active: "a", Node: "c"}, Why: Equal, Streaming: true}}, p.Verdicts())
+	assert.Equal(t, []Verdict{{Active: "a", Node: "c", Why: Equal, Streaming: true}}, p.Verdicts())
 }

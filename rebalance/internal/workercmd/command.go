@@ -163,11 +163,12 @@ func TopologyText(chains [][]string) string {
 	if len(chains) == 0 {
 		return ""
 	}
-	text := "topology"
+	var text strings.Builder
+	text.WriteString("topology")
 	for _, chain := range chains {
-		text += " " + vbmap.Chain(chain).String()
+		text.WriteString(" " + vbmap.Chain(chain).String())
 	}
-	return text
+	return text.String()
 }
 
 func (c SetStream) String() string {

@@ -133,7 +133,7 @@ func (d *disk) Commit(changes []store.Change) error {
 		if c.Revision < last[c.Key] {
 			continue // etcd allows only one change per key in a transaction
 		}
-		write := change{pair: pair{key: d.prefix + entriesKey + c.Key}, delete: c.Value == nil}
+		write := change{key: d.prefix + entriesKey + c.Key, delete: c.Value == nil}
 		if !write.delete {
 			write.value = encode(c)
 		}

@@ -37,7 +37,7 @@ type bucket struct {
 //	full=PERCENT  of the quota on an average node, but no more than [fullest] on any
 func (w *world) parseBucket(declaration string) bucket {
 	words := strings.Split(declaration, ":")
-	b := bucket{BucketConfig: rebalance.BucketConfig{Name: words[0], VBuckets: vbuckets, Replicas: w.replicas}}
+	b := bucket{Name: words[0], VBuckets: vbuckets, Replicas: w.replicas}
 	for _, word := range words[1:] {
 		var err error
 		switch key, value, _ := strings.Cut(word, "="); key {

@@ -165,7 +165,7 @@ func (w *world) keepCopy() bool {
 	}
 	choice.Node = cmp.Or(choice.Node, w.activeOf(at))
 	if choice.AllowLoss && !w.ledger.isLossless { // the operator agrees that the document is deleted if it is unreadable
-		deleted := version{document: document{presence: tombstone}, sent: time.Now(), ack: write{at: time.Now()}, ambiguous: true}
+		deleted := version{presence: tombstone, sent: time.Now(), ack: write{at: time.Now()}, ambiguous: true}
 		w.ledger.recordVersion(at, documentID{key: damagedKey}, deleted)
 	}
 	w.choose(at.bucket, choice)

@@ -97,7 +97,7 @@ func (c *ttlCluster) limitCollection(name string, seconds int) error {
 
 func (c *ttlCluster) limitBucket(limit rebalance.Lifetime) error {
 	_, err := c.manager.EditBucket(c.t.Context(), firstBucket,
-		rebalance.BucketEdit{BucketSettings: rebalance.BucketSettings{MaxTTL: limit}, Confirm: true})
+		rebalance.BucketEdit{MaxTTL: limit, Confirm: true})
 	return err
 }
 
@@ -258,7 +258,7 @@ func TestRaisingALimitWarnsOfExpiriesThatCopiesHaveApplied(t *testing.T) {
 		c.completes(c.manager.Rebalance(t.Context(), c.replacement()))
 		assert.Empty(t, c.warnings())
 		change, err := c.manager.EditBucket(t.Context(), firstBucket,
-			rebalance.BucketEdit{BucketSettings: rebalance.BucketSettings{MaxTTL: "none"}})
+			rebalance.BucketEdit{MaxTTL: "none"})
 		require.NoError(t, err)
 		assert.Contains(t, strings.Join(change.Limits, "\n"), "written or copied before then")
 		c.restartManager()

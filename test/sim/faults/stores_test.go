@@ -306,7 +306,7 @@ func (a *storeAuthor) loseStore(mayHandOver bool) {
 	a.add("stop-manager")
 	forgetsMaps := a.rng.IntN(4) == 0
 	if forgetsMaps {
-		for _, node := range strings.Fields(a.everyNode()) {
+		for node := range strings.FieldsSeq(a.everyNode()) {
 			a.add("stop " + node)
 		}
 	}

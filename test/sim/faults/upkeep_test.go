@@ -21,7 +21,7 @@ import (
 // These stories have no faults. They show that nothing fills up or drifts by itself.
 
 func withTombstoneAge(age rebalance.Lifetime) rebalance.BucketConfig {
-	return rebalance.BucketConfig{BucketSettings: rebalance.BucketSettings{TombstoneAge: age}}
+	return rebalance.BucketConfig{TombstoneAge: age}
 }
 
 func (w *cacheWorld) edit(settings rebalance.BucketSettings) {

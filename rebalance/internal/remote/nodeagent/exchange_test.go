@@ -45,7 +45,7 @@ func (e *openExchange) order(id string, c workercmd.Command) {
 	name, args, err := wire.EncodeCommand(c)
 	require.NoError(e.t, err)
 	require.NoError(e.t,
-		json.NewEncoder(e.orders).Encode(wire.Order{Name: name, Request: wire.Request{ID: id, Bucket: "orders", Args: args}}))
+		json.NewEncoder(e.orders).Encode(wire.Order{Name: name, ID: id, Bucket: "orders", Args: args}))
 	synctest.Wait()
 }
 

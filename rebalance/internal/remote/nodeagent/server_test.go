@@ -287,7 +287,7 @@ func begun(f func() error) <-chan error {
 }
 
 func activate(epoch uint64, vb uint16) workercmd.Command {
-	return workercmd.SetState{Token: workercmd.Token{Epoch: epoch}, VB: vb, State: mcbp.VBucketActive}
+	return workercmd.SetState{Epoch: epoch, VB: vb, State: mcbp.VBucketActive}
 }
 
 func TestAManagerCommandsAnAgent(t *testing.T) {
@@ -604,7 +604,7 @@ func TestCommandsAreAnsweredInTheEventStream(t *testing.T) {
 		for vb := range uint16(3) {
 			name, args, err := wire.EncodeCommand(activate(3, 7+vb))
 			require.NoError(t, err)
-			order := wire.Order{Name: name, Request: wire.Request{ID: fmt.Sprint("x", vb), Bucket: "orders", Args: args}}
+			order := wire.Order{Name: name, ID: fmt.Sprint("x", vb), Bucket: "orders", Args: args}
 			if vb == 2 {
 				order.Session = "another"
 			}

@@ -50,10 +50,11 @@ func EncodeTree(root supervisor.Node, errs *errdata.Codecs) (all []Branch) {
 func DecodeTree(all []Branch, errs *errdata.Codecs) (root supervisor.Node) {
 	var above []*supervisor.Node
 	for _, b := range all {
-		n := supervisor.Node{Err: errs.Decode(b.Error), ChildInfo: supervisor.ChildInfo{
-			ID: b.ID, Kind: b.Kind, State: b.State, Since: b.Since, Restarts: b.Restarts,
+		n := supervisor.Node{
+			Err: errs.Decode(b.Error),
+			ID:  b.ID, Kind: b.Kind, State: b.State, Since: b.Since, Restarts: b.Restarts,
 			MailboxLen: b.Mailbox, LastExit: errs.Decode(b.LastExit),
-		}}
+		}
 		if b.Supervisor {
 			n.Type = supervisor.TypeSupervisor
 		}

@@ -63,9 +63,10 @@ func TestEventsRoundTrip(t *testing.T) {
 		dcp.StreamEnded{Link: link, VB: 9, Reason: mcbp.EndTooSlow, At: at},
 		dcp.StreamLost{Link: link, VB: 9, Owner: "rebalance", Epoch: 4, At: at},
 		dcp.StreamHeld{Link: link, VB: 9, Seqno: 90, At: at},
-		StateSet{Bucket: "orders", Node: "n1", CopyState: workercmd.CopyState{
-			VB: 1, State: mcbp.VBucketActive, Topology: [][]string{{"n1", ""}},
-		}, At: at},
+		StateSet{
+			Bucket: "orders", Node: "n1",
+			VB: 1, State: mcbp.VBucketActive, Topology: [][]string{{"n1", ""}}, At: at,
+		},
 		supervisor.Event{At: at, Kind: supervisor.ChildExited, Supervisor: "orders on n1", ID: "agent", Incarnation: 2, Reason: crash},
 		supervisor.Event{At: at, Kind: supervisor.ChildStarted, Supervisor: link.Supervisor(), ID: dcp.ReplicatorID, Tag: link},
 	} {
@@ -94,11 +95,11 @@ func TestFlightRecorderTailRoundTrips(t *testing.T) {
 func TestSupervisionTreesRoundTrip(t *testing.T) {
 	worker := func(id string) supervisor.Node {
 		return supervisor.Node{
-			ChildInfo: supervisor.ChildInfo{ID: id, Kind: "k", State: "running", Restarts: 2, MailboxLen: 3, LastExit: context.Canceled},
+			ID: id, Kind: "k", State: "running", Restarts: 2, MailboxLen: 3, LastExit: context.Canceled,
 		}
 	}
 	above := func(id string, children ...supervisor.Node) supervisor.Node {
-		return supervisor.Node{ChildInfo: supervisor.ChildInfo{ID: id, Type: supervisor.TypeSupervisor}, Children: children}
+		return supervisor.Node{ID: id, Type: supervisor.TypeSupervisor, Children: children}
 	}
 	tree := above("root", above("a", worker("a1"), above("b", worker("b1")), worker("a2")), worker("c"), above("d", worker("d1")))
 	assert.Equal(t, tree, DecodeTree(EncodeTree(tree, errs), errs))

@@ -215,11 +215,12 @@ func choose(all []*settings, from, folder string) (*settings, error) {
 	case len(chosen) == 1:
 		return chosen[0], nil
 	}
-	text := "choose one of the clusters in " + folder + " with --cluster:"
+	var text strings.Builder
+	text.WriteString("choose one of the clusters in " + folder + " with --cluster:")
 	for _, s := range all {
-		text += fmt.Sprintf("\n  %s (%s), last saved %s", s.Cluster.UUID, printable.Line(s.Cluster.Name), s.Saved.Format(time.RFC3339))
+		fmt.Fprintf(&text, "\n  %s (%s), last saved %s", s.Cluster.UUID, printable.Line(s.Cluster.Name), s.Saved.Format(time.RFC3339))
 	}
-	return nil, errors.New(text)
+	return nil, errors.New(text.String())
 }
 
 // plannedBucket describes how one bucket is going to be restored. Its number field identifies the
@@ -269,7 +270,7 @@ func (j *Job) plan(ctx context.Context, s *settings, all []*settings) (buckets [
 	names, err := bucketNames(ctx, j.Folder)
 	for _, name := range names {
 		if !slices.ContainsFunc(buckets, func(b plannedBucket) bool { return b.Name == name }) {
-			buckets = append(buckets, plannedBucket{bucket: bucket{Bucket: client.Bucket{Name: name}}})
+			buckets = append(buckets, plannedBucket{Name: name})
 		}
 	}
 	ours := func(b backup.Summary) bool {

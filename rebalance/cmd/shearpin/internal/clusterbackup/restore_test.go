@@ -34,7 +34,7 @@ func TestARestoreKeepsTheStorageBackEnd(t *testing.T) {
 		"a Magma bucket is kept":          {saved: "magma", existing: orders("magma", 4)},
 		"a Magma bucket is replaced":      {saved: "magma", existing: orders("magma", 8), replaces: true},
 	} {
-		text, err := json.Marshal(settingsIn(client.Status{Status: cluster.Status{Buckets: orders(c.saved, 4)}}))
+		text, err := json.Marshal(settingsIn(client.Status{Buckets: orders(c.saved, 4)}))
 		require.NoError(t, err)
 		var saved settings
 		require.NoError(t, json.Unmarshal(text, &saved))
@@ -52,8 +52,8 @@ func TestARestoreKeepsTheStorageBackEnd(t *testing.T) {
 func TestARestoreNamesTheSettingsThatItResets(t *testing.T) {
 	var warnings []string
 	job := Job{Warn: func(text string) { warnings = append(warnings, text) }}
-	b := plannedBucket{bucket: bucket{UUID: "1", Bucket: client.Bucket{Name: "orders", Replicas: new(0)}}}
-	existing := cluster.BucketStatus{Name: "orders", BucketSettings: cluster.BucketSettings{ConflictResolution: "lww"}}
+	b := plannedBucket{UUID: "1", Name: "orders", Replicas: new(0)}
+	existing := cluster.BucketStatus{Name: "orders", ConflictResolution: "lww"}
 	job.adapt(&b, cluster.Status{Members: []cluster.Member{{Membership: cluster.Active}}, Buckets: []cluster.BucketStatus{existing}}, nil)
 	assert.Equal(t, []string{`"orders" gets conflict_resolution seqno instead of lww, because the backup has no other value`}, warnings)
 }
@@ -80,7 +80,7 @@ func TestUsersKeepTheirRolesForABucketThatARestoreReplaces(t *testing.T) {
 func TestBackupWithADirectoryThatIsNoLongerAllowedIsRestored(t *testing.T) {
 	var warnings []string
 	job := Job{Warn: func(text string) { warnings = append(warnings, text) }}
-	b := plannedBucket{bucket: bucket{UUID: "1", Bucket: client.Bucket{Name: "orders", Replicas: new(0), Directory: "/a;b"}}}
+	b := plannedBucket{UUID: "1", Name: "orders", Replicas: new(0), Directory: "/a;b"}
 	job.adapt(&b, cluster.Status{Members: []cluster.Member{{Membership: cluster.Active}}}, nil)
 	assert.Empty(t, b.Directory)
 	require.Len(t, warnings, 1)

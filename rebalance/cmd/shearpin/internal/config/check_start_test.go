@@ -89,7 +89,7 @@ func TestCheckOnlyWarnsOfSpaceInExistingMemberName(t *testing.T) {
 	kept, err := store.OpenFile(filepath.Join(dir, "shearpin.db"))
 	require.NoError(t, err)
 	require.NoError(t, catalog.NewMembers(rebalance.Config{Store: kept}).Change(t.Context(), func(doc *catalog.ClusterDocument) error {
-		doc.Members = []rebalance.Member{{Node: rebalance.Node{Name: "old one", Addr: "127.0.0.1:1"}, Membership: rebalance.Active}}
+		doc.Members = []rebalance.Member{{Name: "old one", Addr: "127.0.0.1:1", Membership: rebalance.Active}}
 		return nil
 	}))
 	require.NoError(t, kept.Close())

@@ -23,10 +23,10 @@ buckets:
 	require.NoError(t, err)
 	assert.InDelta(t, 86400, float64(c.AutoFailover.RebuildAfter), 0)
 	assert.Equal(t, 864*time.Second, c.Retry.After.Of())
-	members := []rebalance.Member{{Node: rebalance.Node{Name: "n0", Addr: "127.0.0.1:11210"}}}
+	members := []rebalance.Member{{Name: "n0", Addr: "127.0.0.1:11210"}}
 	buckets := []rebalance.BucketStatus{
-		{Name: "a", Eviction: rebalance.FullEviction, BucketSettings: rebalance.BucketSettings{MaxTTL: "1d"}},
-		{Name: "b", Kind: rebalance.Ephemeral, Eviction: rebalance.AutoDelete, BucketSettings: rebalance.BucketSettings{MaxTTL: "none"}},
+		{Name: "a", Eviction: rebalance.FullEviction, MaxTTL: "1d"},
+		{Name: "b", Kind: rebalance.Ephemeral, Eviction: rebalance.AutoDelete, MaxTTL: "none"},
 	}
 	assert.Empty(t, c.Compare(members, buckets))
 	buckets[0].Backend = "magma"

@@ -85,9 +85,9 @@ func TestMoveDisplayOmitsUnknownFields(t *testing.T) {
 	} {
 		move.Step, move.WaitingFor = c.step, c.waiting
 		var out bytes.Buffer
-		console.New(&out, false).Status(client.Status{Status: rebalance.Status{Progress: &rebalance.Progress{
+		console.New(&out, false).Status(client.Status{Progress: &rebalance.Progress{
 			InFlight: []rebalance.MoveStatus{move}, Stuck: &rebalance.Stuck{Moves: []rebalance.MoveStatus{move}},
-		}}})
+		}})
 		assert.Contains(t, out.String(), "orders vb 59 n0→n4: "+c.want+"\n")
 		assert.Contains(t, out.String(), "(vb 59: "+c.want+")\n")
 	}
@@ -96,7 +96,7 @@ func TestMoveDisplayOmitsUnknownFields(t *testing.T) {
 func TestTheStatusShortensALongListOfMoves(t *testing.T) {
 	var out bytes.Buffer
 	progress := &rebalance.Progress{InFlight: make([]rebalance.MoveStatus, 512)}
-	console.New(&out, false).Status(client.Status{Status: rebalance.Status{Progress: progress}})
+	console.New(&out, false).Status(client.Status{Progress: progress})
 	assert.Equal(t, 40, strings.Count(out.String(), " vb 0 "))
 	assert.Contains(t, out.String(), "and 472 more")
 }

@@ -20,9 +20,9 @@ func TestStatusDescribesProblems(t *testing.T) {
 	s := rebalance.Status{
 		State: rebalance.Idle,
 		Members: []rebalance.Member{
-			{Node: rebalance.Node{Name: "n1", Addr: "h1:1"}, Membership: rebalance.Active},
-			{Node: rebalance.Node{Name: "n2", Addr: "h2:1", Group: "g"}, Membership: rebalance.Active},
-			{Node: rebalance.Node{Name: "n3", Addr: "h3:1"}, Membership: rebalance.FailedOver},
+			{Name: "n1", Addr: "h1:1", Membership: rebalance.Active},
+			{Name: "n2", Addr: "h2:1", Group: "g", Membership: rebalance.Active},
+			{Name: "n3", Addr: "h3:1", Membership: rebalance.FailedOver},
 		},
 		Nodes: []rebalance.NodeStatus{
 			{
@@ -61,10 +61,10 @@ no backup has been made yet
 // If a node's engine works, only the line about its agent is printed.
 func TestAnUnreachableAgentIsReportedOnce(t *testing.T) {
 	var out strings.Builder
-	New(&out, false).Status(client.Status{Status: rebalance.Status{Nodes: []rebalance.NodeStatus{{
+	New(&out, false).Status(client.Status{Nodes: []rebalance.NodeStatus{{
 		Node: "n1", State: rebalance.NodeUp, Problem: rebalance.NodeNoAgent, Reason: "its agent does not answer",
 		Agent: &rebalance.NodeAgent{State: rebalance.AgentConnecting, Reason: "connection refused"},
-	}}}})
+	}}})
 	assert.Contains(t, out.String(),
 		"the agent of n1 does not answer; if it is not running, nothing is replicated to that node: connection refused\n")
 	assert.NotContains(t, out.String(), "n1 is up:")
@@ -79,7 +79,7 @@ func TestStatusGivesAdviceForDownNodes(t *testing.T) {
 	} {
 		node := fmt.Sprintf("n%d", i+1)
 		s.Nodes = append(s.Nodes, rebalance.NodeStatus{Node: node, State: rebalance.NodeDown, Problem: problem})
-		s.Members = append(s.Members, rebalance.Member{Node: rebalance.Node{Name: node}, Membership: rebalance.Active})
+		s.Members = append(s.Members, rebalance.Member{Name: node, Membership: rebalance.Active})
 		copies[node] = rebalance.CopyCount{Active: 16, Replica: 16}
 	}
 	s.Members[3].Membership, s.Members[4].Membership = rebalance.FailedOver, rebalance.FailedOver
@@ -181,7 +181,7 @@ func TestTheStatusOfALargeClusterFitsATerminal(t *testing.T) {
 	for i := range 40 {
 		name := fmt.Sprint("kv", i)
 		s.Members = append(s.Members, rebalance.Member{
-			Node: rebalance.Node{Name: name, Addr: name + ".example.com:11210"}, Membership: rebalance.Active,
+			Name: name, Addr: name + ".example.com:11210", Membership: rebalance.Active,
 		})
 		s.Nodes = append(s.Nodes, rebalance.NodeStatus{
 			Node: name, State: rebalance.NodeUp, Since: time.Now(), Memory: rebalance.NodeMemory{Used: 1 << 30, Quota: 4 << 30},

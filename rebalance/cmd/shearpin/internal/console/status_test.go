@@ -32,7 +32,7 @@ func TestStatusAnnouncesARetryAndHowToCancelIt(t *testing.T) {
 func TestStatusEscapesStoredNames(t *testing.T) {
 	var s client.Status
 	s.Cluster.Name = "shop\nforged"
-	s.Members = []rebalance.Member{{Node: rebalance.Node{Name: "n0", Group: "rack\nforged"}}}
+	s.Members = []rebalance.Member{{Name: "n0", Group: "rack\nforged"}}
 	s.Nodes = []rebalance.NodeStatus{{Node: "n0", State: rebalance.NodeUp}}
 	assert.Regexp(t, `shop.+forged`, printedStatus(s), "the name stays on its line")
 	assert.Regexp(t, `rack.+forged`, printedStatus(s))

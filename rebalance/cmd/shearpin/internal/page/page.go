@@ -38,10 +38,10 @@ var mediaTypes = map[string]string{
 // the given URLs of the cluster's managers, so that the page can find the new leader when the
 // leader changes.
 func Files(managers []string, w http.ResponseWriter, r *http.Request) {
-	others := ""
+	var others strings.Builder
 	for _, manager := range managers {
 		if !strings.ContainsAny(manager, "[;, ") { // a policy has no way to name an IPv6 address
-			others += " " + manager
+			others.WriteString(" " + manager)
 		}
 	}
 	name := cmp.Or(r.PathValue("file"), "index.html")
@@ -52,7 +52,7 @@ func Files(managers []string, w http.ResponseWriter, r *http.Request) {
 	}
 	h := w.Header()
 	h.Set("Content-Type", mediaTypes[path.Ext(name)])
-	h.Set("Content-Security-Policy", fmt.Sprintf(policy, others))
+	h.Set("Content-Security-Policy", fmt.Sprintf(policy, others.String()))
 	h.Set("X-Content-Type-Options", "nosniff")
 	h.Set("Referrer-Policy", "no-referrer")
 	h.Set("Cache-Control", "no-store") // after an upgrade, old scripts must not be used with a new manager

@@ -31,7 +31,7 @@ func TestEachGoalChoosesItsNextStep(t *testing.T) {
 		var output strings.Builder
 		for line := range strings.Lines(d.Input) {
 			var members []Member
-			for _, field := range strings.Fields(line) {
+			for field := range strings.FieldsSeq(line) {
 				url, state, _ := strings.Cut(field, "=")
 				members = append(members, member(url, state))
 			}

@@ -28,7 +28,7 @@ func TestTheStepsOfAChange(t *testing.T) {
 	datadriven.RunTest(t, "testdata/changes", func(_ *testing.T, d *datadriven.TestData) string {
 		var hosts []layout.Host
 		var retire []string
-		for _, word := range strings.Fields(d.Input) {
+		for word := range strings.FieldsSeq(d.Input) {
 			if name, found := strings.CutPrefix(word, "-"); found {
 				retire = append(retire, name)
 				continue
