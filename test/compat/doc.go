@@ -46,5 +46,5 @@
 // A manager works with agents of the release before its own, and the other way round. The tests
 // build that release if git has its commit. To name one, or a command:
 //
-//	go test -tags long ./test/compat -run TestNeighbouringReleases -neighbour 1.3
+//	go test -tags long ./test/compat -run TestNeighbouringReleases -neighbour 1.4
 package compat

@@ -9,7 +9,7 @@ import (
 )
 
 // Last is the release before this source.
-const Last = "1.3"
+const Last = "1.4"
 
 // Commit looks up a version such as "0.7" in the manual's table of releases. root is the top folder
 // of the repository.

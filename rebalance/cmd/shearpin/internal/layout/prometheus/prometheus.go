@@ -66,6 +66,7 @@ var releasedAlerts = map[string]string{
 	"1.1": "96a6ea5938edb83d",
 	"1.2": "96a6ea5938edb83d",
 	"1.3": "dad62ac6f99e37aa",
+	"1.4": "547b7c58fe1460f7",
 }
 
 // UpgradeAlerts replaces an earlier release's alerts in a cluster's folder, unless they have been
