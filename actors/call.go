@@ -145,8 +145,13 @@ func (k *call) exchange(ctx context.Context, as kind, m any) (any, error) {
 	if from != nil && from == to {
 		return nil, ErrCallingSelf
 	}
+	_, isStop := m.(*stopOrder)
+	var unawaited uint32
 	if ctx.Err() != nil {
-		return nil, &WaitError{"call", to, context.Cause(ctx)}
+		if !isStop || !to.trapsExits() {
+			return nil, &WaitError{"call", to, context.Cause(ctx)}
+		}
+		unawaited = stopUnawaited
 	}
 	if !to.watch(&k.at, k) {
 		return nil, NoProcess
@@ -160,6 +165,9 @@ func (k *call) exchange(ctx context.Context, as kind, m any) (any, error) {
 			to.unwatch(&k.at)
 			return nil, &WaitError{"call", to, from.reason}
 		}
+	}
+	if isStop {
+		to.noteStop(unawaited)
 	}
 	v, err := k.await(ctx, callerDied)
 	if to.sys.resumer != nil {

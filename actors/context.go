@@ -21,6 +21,9 @@ type Context struct {
 // Self returns this process.
 func (c *Context) Self() *PID { return c.self }
 
+// Process returns the value whose callbacks this process runs.
+func (c *Context) Process() Process { return c.self.impl }
+
 // Parent returns the process that started this one with StartLink, or nil if there is none.
 func (c *Context) Parent() *PID { return c.self.parent.Load() }
 

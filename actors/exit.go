@@ -133,6 +133,7 @@ func signal(from, to *PID, reason error) {
 	case from == nil && to.parent.Load() == nil && to.state.Load()&trapping != 0:
 		// A process without a parent treats this signal like a call to Stop.
 		to.post(ours, &stopOrder{reason})
+		to.noteStopLocked(0)
 	default:
 		died = to.handleExitSignal(from, reason)
 	}
@@ -151,6 +152,9 @@ func (p *PID) handleExitSignal(from *PID, reason error) bool {
 	switch {
 	case p.state.Load()&trapping != 0:
 		p.post(ours, &exitSignal{from: from, reason: reason})
+		if from != nil && from == p.parent.Load() {
+			p.noteStopLocked(0)
+		}
 		return false
 	case reason == Normal && from != p:
 		return false

@@ -33,8 +33,8 @@ type PID struct {
 	impl    Process
 	context Context
 
-	// state holds the flags running, dead, lingering, trapping and halting. Once the process is
-	// dead, only the goroutine that runs its callbacks may change them.
+	// state holds the flags below. Once the process is dead, only the goroutine that runs its
+	// callbacks may change them.
 	state atomic.Uint32
 
 	// mu is the first lock that exit takes. The process also holds it for each send, so a send
@@ -52,17 +52,21 @@ type PID struct {
 }
 
 const (
-	running   uint32 = 1 << iota // a callback is running
-	dead                         // reason is set and final
-	lingering                    // dead, but a callback is still running
-	trapping                     // exit signals arrive as messages
-	halting                      // Proto.Actor's Stop was received; it takes priority over queued messages
+	running       uint32 = 1 << iota // a callback is running
+	dead                             // reason is set and final
+	lingering                        // dead, but a callback is still running
+	trapping                         // exit signals arrive as messages
+	halting                          // Proto.Actor's Stop was received; it takes priority over queued messages
+	stopAsked                        // a request to stop has been put into the mailbox
+	stopUnawaited                    // that request came from a Stop whose context had already ended
 )
 
 // processContext is the process's context.
 type processContext struct {
 	ctx    context.Context
 	cancel context.CancelCauseFunc
+	// untilStop is created on first use: see [PID.stopRequest].
+	untilStop *processContext
 }
 
 // watcher is notified when the process that it watches dies. handleDown is called
@@ -199,6 +203,10 @@ func (p *PID) Kill() { p.Exit(Killed) }
 // Terminate (or HandleStop) and exits with reason. Stop returns nil once the process has exited
 // with that reason. Otherwise it returns the actual exit reason, NoProcess if it was already dead,
 // or a *WaitError if ctx ended. A nil reason means Normal.
+//
+// If the process traps exits, as a supervisor does, ctx only limits the wait: the process is asked
+// to stop even if ctx has already ended, and [System.Close] lets that stop finish. Any other
+// process is left alone if ctx has already ended.
 func (p *PID) Stop(ctx context.Context, reason error) error {
 	return stop(ctx, callerOf(ctx), p, reason)
 }

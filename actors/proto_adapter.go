@@ -47,6 +47,7 @@ func (a *adapter) deliver(to *actor.PID, message any) (alive bool) {
 		return a.post(&letter{to: to, message: message})
 	case poison:
 		p.post(ours, &stopOrder{Shutdown})
+		p.noteStop(0)
 	case touch && sender != nil:
 		a.answer(sender, &actor.Touched{Who: to})
 	case sender == nil:
@@ -194,6 +195,7 @@ func (a *adapter) Stop(to *actor.PID) {
 	if alive {
 		p.state.Or(halting)
 		p.post(ours, halted{})
+		p.noteStopLocked(0)
 	}
 	p.mu.Unlock()
 	if !alive {

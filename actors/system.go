@@ -104,6 +104,9 @@ func NewSystem(o Options) *System {
 	return s
 }
 
+// Log returns the logger that was given in [Options], or one that discards everything.
+func (s *System) Log() *slog.Logger { return s.log }
+
 // queue is a process's mailbox in Proto.Actor.
 type queue = actor.Mailbox
 
@@ -185,9 +188,14 @@ func (s *System) Lingering() int {
 // *CloseError and may be called again. Do not call it from a process of the system. Close does not
 // stop a supervision tree in order; stop its top supervisor first.
 //
+// If [PID.Stop] has asked a process to stop with a context that had already ended, as after a
+// signal, Close first lets that stop run for up to 1 min. It does so even if ctx has already ended
+// too.
+//
 // Close does not wait for subscribers of the EventStream. A subscriber may therefore call Close,
 // and may receive the last events after Close has returned.
 func (s *System) Close(ctx context.Context) error {
+	s.finishStops(ctx)
 	s.mu.Lock()
 	s.closed = true
 	s.mu.Unlock()
@@ -198,6 +206,7 @@ func (s *System) Close(ctx context.Context) error {
 	s.mu.Lock()
 	s.checkEmptied()
 	s.mu.Unlock()
+	defer s.endPool() // also if callbacks linger, because nobody may call Close again
 	select {
 	case <-s.emptied:
 	case <-ctx.Done():
@@ -207,7 +216,6 @@ func (s *System) Close(ctx context.Context) error {
 	default:
 		return &CloseError{s.Lingering(), context.Cause(ctx)}
 	}
-	s.endPool()
 	return nil
 }
 

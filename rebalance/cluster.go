@@ -452,6 +452,7 @@ func (c *Cluster) closeAfter(ctx context.Context, finish func(context.Context) e
 	if !c.root.Alive() {
 		err = nil // if it has stopped for another reason, Err reports that
 	}
+	c.root.Kill() // otherwise the system's Close could wait for the stop, although ctx has ended
 	c.unregisterMetrics()
 	c.commands.Directly.Close()
 	err = errors.Join(err, c.system.Close(ctx), c.calls.wait(ctx))

@@ -206,5 +206,6 @@ func (c *Cluster) refuseLiveEngines(ctx context.Context, moves map[Node]string) 
 	for member, addr := range moves {
 		checks.Go(func() error { return c.nodeAdmin.RefuseLiveEngine(ctx, member, addr) })
 	}
+	defer root.Kill() // otherwise the system's Close could wait for the stop, although ctx has ended
 	return errors.Join(checks.Wait(), root.Stop(ctx, actors.Shutdown))
 }

@@ -5,8 +5,8 @@
 //
 // # A tree
 //
-// A [Spec] describes a supervisor, and a [ChildSpec] each of its children. [Worker], [Func] and
-// [Sub] build the common kinds of ChildSpec:
+// A [Spec] describes a supervisor, and a [ChildSpec] each of its children. [Worker], [Func],
+// [Service] and [Sub] build the common kinds of ChildSpec:
 //
 //	spec := supervisor.Spec{
 //		Name:     "replication",
@@ -16,17 +16,20 @@
 //			supervisor.Worker("consumer", newConsumer, actors.WithName("consumer")),
 //		},
 //	}
-//	sup, err := sys.Start(ctx, supervisor.New(spec))
+//	err := supervisor.Run(ctx, spec)
 //
-// The start returns when both children have started, in this order. If the consumer dies now, the
-// producer is stopped, and both are started again; each is then a new incarnation with a new PID,
-// under the same name. If this happens more often than [Spec.Intensity] times in [Spec.Period],
-// restarting does not help: the supervisor stops its children and exits, with a [*GaveUpError] in
-// its reason, and its own supervisor decides what to do. A supervisor is a process, so it can be
-// another one's child, and [Tree] shows the whole tree at any time.
+// [Run] starts both children, in this order, and blocks for as long as the tree runs. If the
+// consumer dies now, the producer is stopped, and both are started again; each is then a new
+// incarnation with a new PID, under the same name. If this happens more often than [Spec.Intensity]
+// times in [Spec.Period], restarting does not help: the supervisor stops its children and exits,
+// with a [*GaveUpError] in its reason, and its own supervisor decides what to do. A supervisor is a
+// process, so it can be another one's child, and [Tree] shows the whole tree at any time.
 //
-// To end a tree, stop its top process: sup.Stop(ctx, actors.Shutdown). Children are stopped in the
-// reverse order of their start. Each gets the time set by its [Shutdown] and is killed after that.
+// When ctx ends, the children are stopped in the reverse order of their start. Each gets the time
+// set by its [Shutdown] and is killed after that.
+//
+// To start a tree without blocking, pass [New] to [actors.System.Start]. That returns the top
+// process, which the functions of this package take, and whose method Stop ends the tree.
 //
 // # Who is restarted
 //

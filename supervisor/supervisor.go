@@ -49,6 +49,15 @@ func NewFunc(makeSpec func(c *actors.Context) (Spec, error)) actors.Process {
 	return &supervisor{makeSpec: makeSpec, waiting: make(map[*actors.PID]wait)}
 }
 
+// LogOf returns the logger of the supervisor that has passed c to [ChildSpec.Start], so that the
+// child can use it too. That is [Spec.Log], or else the logger of the supervisor's system.
+func LogOf(c *actors.Context) *slog.Logger {
+	if s, ok := c.Process().(*supervisor); ok && s.spec.Log != nil {
+		return s.spec.Log
+	}
+	return c.System().Log()
+}
+
 // InitTimeout sets no limit, because the start of each child has its own timeout.
 func (*supervisor) InitTimeout() time.Duration { return actors.NoInitTimeout }
 
@@ -61,9 +70,6 @@ func (s *supervisor) Init(c *actors.Context) error {
 	}
 	if spec, err = spec.validate(); err != nil {
 		return err
-	}
-	if spec.Log == nil {
-		spec.Log = c.Log()
 	}
 	s.m = newMachine(spec)
 	s.spec = spec
@@ -346,6 +352,9 @@ func (s *supervisor) publish(c *actors.Context, e *Event) {
 		s.spec.Events.Publish(*e)
 	}
 	log, level, msg := s.spec.Log, slog.LevelDebug, e.Kind.String()
+	if log == nil {
+		log = c.Log()
+	}
 	switch e.Kind {
 	case ChildStarted:
 		if e.Incarnation > 1 {

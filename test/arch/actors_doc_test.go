@@ -51,7 +51,8 @@ func TestEmbeddingDocShowsCodeThatRuns(t *testing.T) {
 		blocks := regexp.MustCompile("(?ms)^```go\n(.*?)^```").FindAllStringSubmatch(readDoc(t, page), -1)
 		require.NotEmpty(t, blocks)
 		for _, block := range blocks {
-			assert.Truef(t, containsIndented(sources, block[1]), "%s: no example has this:\n%s", page, block[1])
+			isProgram := strings.HasPrefix(block[1], "package main") // see TestTheSmallestSafeManagerRunsAsPrinted
+			assert.Truef(t, isProgram || containsIndented(sources, block[1]), "%s: no example has this:\n%s", page, block[1])
 		}
 	}
 }
@@ -61,8 +62,8 @@ func TestEmbeddingDocShowsCodeThatRuns(t *testing.T) {
 func runProgram(t *testing.T, program string) {
 	t.Helper()
 	m := installAsIn(t, actorsDoc)
-	m.writeMain(program)
-	out, stderr := m.run("run", ".")
+	m.build(program)
+	out, stderr := m.execute()
 	printed := regexp.MustCompile(`fmt\.Println\(.*\) // (.*)`).FindAllStringSubmatch(program, -1)
 	require.NotEmpty(t, printed)
 	for _, line := range printed {

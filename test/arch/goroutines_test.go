@@ -25,7 +25,7 @@ var safeCallbacks = []string{
 	"task.Guard", "kv.Abort", "interrupt", "m.unregister", "others", "ht.expiring.Go",
 	// These end a context or a wait.
 	"cancel", "s.cancel", "a.sources.cancel", "close", "done", "end", "giveUp", "m.endRenewals", "l.lose", "o.signal", "p.beginStep",
-	"time.AfterFunc",
+	"time.AfterFunc", "top.Exit",
 	// These only update a map.
 	"c.holds.add", "system.ProcessRegistry.Remove",
 }

@@ -1,13 +1,17 @@
 package arch
 
 import (
+	"bufio"
+	"context"
 	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"regexp"
 	"strings"
+	"syscall"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -55,6 +59,35 @@ func (m newModule) run(args ...string) (stdout, stderr string) {
 func (m newModule) writeMain(source string) {
 	m.t.Helper()
 	require.NoError(m.t, os.WriteFile(filepath.Join(m.dir, "main.go"), []byte(source), 0o600))
+}
+
+// build compiles a program for [newModule.execute].
+func (m newModule) build(source string) {
+	m.t.Helper()
+	m.writeMain(source)
+	m.run("build", "-o", "program", ".")
+}
+
+// execute runs the program, which must succeed. If it asks for Ctrl-C, it gets SIGTERM.
+func (m newModule) execute(args ...string) (stdout, stderr string) {
+	m.t.Helper()
+	ctx, cancel := context.WithTimeout(m.t.Context(), 2*time.Minute)
+	defer cancel()
+	cmd := exec.CommandContext(ctx, filepath.Join(m.dir, "program"), args...)
+	var out, log strings.Builder
+	cmd.Dir, cmd.Stderr = m.dir, &log
+	pipe, err := cmd.StdoutPipe()
+	require.NoError(m.t, err)
+	require.NoError(m.t, cmd.Start())
+	for lines := bufio.NewScanner(pipe); lines.Scan(); {
+		out.WriteString(lines.Text() + "\n")
+		if strings.Contains(lines.Text(), "Ctrl-C") {
+			require.NoError(m.t, cmd.Process.Signal(syscall.SIGTERM))
+		}
+	}
+	err = cmd.Wait()
+	require.NoError(m.t, err, "%s", &log)
+	return out.String(), log.String()
 }
 
 // The programs of actors.md test that page's command: see runProgram.

@@ -269,6 +269,7 @@ func (h *Host) Close(ctx context.Context) error {
 		if err := h.root.Stop(ctx, actors.Shutdown); err != nil && h.root.Alive() {
 			errs = append(errs, err)
 		}
+		h.root.Kill() // otherwise the system's Close could wait for the stop, although ctx has ended
 	}
 	if h.http != nil {
 		// Close the connections abruptly, because a graceful HTTP/2 shutdown would take a second.
