@@ -69,9 +69,9 @@ func sharedIn(system *actor.ActorSystem) *sharedState {
 	return process.(*sharedState)
 }
 
-// nextID returns an unused actor ID. Proto.Actor's registry can generate IDs too, but the name of
-// that method differs between versions, so we generate our own. Ours contain an underscore and the
-// registry's don't, so they can't collide.
+// nextID returns an unused actor ID. It leaves the registry's counter alone, because that decides
+// the IDs of the program's own actors. Ours contain an underscore and the registry's don't, so they
+// can't collide.
 func (s *sharedState) nextID() string { return "$_" + strconv.FormatUint(s.lastID.Add(1), 10) }
 
 func (s *sharedState) record(id string, reason error) {

@@ -70,8 +70,12 @@ func (ap *actorProcess) preparePersistent(c actor.Context) (*journalWriter, erro
 	if name == "" {
 		return nil, ap.forbidJournal(c, chains)
 	}
+	context, ok := c.(supervisingContext)
+	if !ok {
+		return nil, unsupported(c, "Supervisor")
+	}
 	key := strings.Replace(c.Self().Id, ap.id, name, 1)
-	w := &journalWriter{supervisingContext: c.(supervisingContext), owner: ap, key: key, process: ap.process(c.Self())}
+	w := &journalWriter{supervisingContext: context, owner: ap, key: key, process: ap.process(c.Self())}
 	w.install(chains)
 	// The key of a child without a name differs after a restart of its parent, with or without this
 	// package. Every ID that Proto.Actor generates contains a dollar sign.
@@ -346,6 +350,8 @@ type journalWriter struct {
 	// crashed means that a callback has panicked, and the actor has been neither restarted nor
 	// resumed since.
 	crashed bool
+	// continuations are the calls of ReenterAfter whose continuations have yet to run.
+	continuations list[*continuation]
 }
 
 // reserve takes the actor's first claim, so that its spawn fails if the journal is another actor's.
@@ -366,15 +372,15 @@ func (w *journalWriter) install(chains contextChains) {
 		if _, restarted := envelope.Message.(*actor.Started); restarted || !isLifecycleMessage(envelope.Message) {
 			w.crashed = false
 		}
+		defer w.reviewContinuations(envelope.Message)
 		handle := func() { w.guardSnapshots(func() { receive(c, envelope) }) }
 		w.whileClaimed(envelope, func() { w.follow(envelope.Message, handle) })
 	}
 	*chains.decorator = func(actor.Context) actor.Context {
-		c := guardContinuations(w, actor.Context.ReenterAfter)
 		if decorate != nil {
-			c = decorate(c)
+			return decorate(w)
 		}
-		return c
+		return w
 	}
 }
 
@@ -497,25 +503,44 @@ func isCalledByPlugin() bool {
 	return strings.HasPrefix(frame.Function, protoModule+"/persistence.")
 }
 
-// reenteringWriter is a [journalWriter] that also intercepts ReenterAfter, so that a continuation
-// only runs while the actor holds a [journalClaim]. Continuations need a check of their own,
-// because they bypass middleware and can even run after Stopped.
-//
-// Future is a type parameter because it is a pointer in some versions of Proto.Actor, and an
-// interface in others.
-type reenteringWriter[Future any] struct {
-	*journalWriter
-	reenterAfter func(actor.Context, Future, func(any, error))
+// continuation is a call of ReenterAfter.
+type continuation struct {
+	// request is the message that the actor was handling.
+	request actor.MessageEnvelope
+	// refused means that the request has become a dead letter.
+	refused bool
+	at      node[*continuation]
 }
 
-func guardContinuations[Future any](w *journalWriter, reenterAfter func(actor.Context, Future, func(any, error))) actor.Context {
-	return any(reenteringWriter[Future]{w, reenterAfter}).(actor.Context)
-}
-
-// ReenterAfter implements actor.Context.
-func (w reenteringWriter[Future]) ReenterAfter(future Future, continuation func(any, error)) {
-	w.reenterAfter(w.supervisingContext, future, func(result any, err error) {
-		request := &actor.MessageEnvelope{Message: w.Message(), Sender: w.Sender()}
-		w.whileClaimed(request, func() { w.guardSnapshots(func() { continuation(result, err) }) })
+// ReenterAfter implements actor.Context. It lets a continuation run only while the actor holds a
+// [journalClaim]. Continuations need a check of their own, because they bypass middleware and can
+// even run after Stopped.
+func (w *journalWriter) ReenterAfter(future actor.Future, run func(any, error)) {
+	k := &continuation{request: actor.MessageEnvelope{Message: w.Message(), Sender: w.Sender()}}
+	w.continuations.push(&k.at, k)
+	w.supervisingContext.ReenterAfter(future, func(result any, err error) {
+		if w.continuations.remove(&k.at); !k.refused {
+			w.whileClaimed(&k.request, func() { w.guardSnapshots(func() { run(result, err) }) })
+		}
 	})
+}
+
+// reviewContinuations runs after each message. Some versions of Proto.Actor silently drop the
+// continuations of an actor that restarts or stops, so it forgets them then. If the process ends
+// with the actor, they could never get a claim. It refuses those at once, so that the senders of
+// their requests don't wait for a timeout.
+func (w *journalWriter) reviewContinuations(handled any) {
+	isFinal := false
+	switch handled.(type) {
+	case *actor.Restarting:
+	case *actor.Stopped:
+		isFinal = w.Parent() == w.owner.parent || !w.owner.adapter.process.Alive()
+	default:
+		return
+	}
+	for k, ok := w.continuations.pop(); ok; k, ok = w.continuations.pop() {
+		if k.refused = isFinal; isFinal {
+			w.refuse(&k.request)
+		}
+	}
 }

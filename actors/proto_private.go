@@ -32,6 +32,15 @@ func (e *unsupportedError) Error() string {
 		protoModule, protoVersion(), e.field)
 }
 
+// unsupported returns the error for a nested field of the struct that pointer should point to.
+func unsupported(pointer any, fields ...string) error {
+	return &unsupportedError{field: strings.TrimPrefix(fmt.Sprintf("%T.", pointer), "*") + strings.Join(fields, ".")}
+}
+
+func isStructPointer(t reflect.Type) bool {
+	return t != nil && t.Kind() == reflect.Pointer && t.Elem().Kind() == reflect.Struct
+}
+
 // protoVersion returns the version of Proto.Actor in this program. It falls back on the directory
 // of Proto.Actor's source, because test binaries don't list their modules.
 func protoVersion() string {
@@ -60,13 +69,12 @@ func privateField[T any](pointer any, fields ...string) (func() T, error) {
 	t := reflect.TypeOf(pointer)
 	for i, name := range fields {
 		var field reflect.StructField
-		found := t.Kind() == reflect.Pointer && t.Elem().Kind() == reflect.Struct
+		found := isStructPointer(t)
 		if found {
 			field, found = t.Elem().FieldByName(name)
 		}
 		if !found || (i == len(fields)-1 && !field.Type.AssignableTo(reflect.TypeFor[T]())) {
-			owner := strings.TrimPrefix(reflect.TypeOf(pointer).String(), "*")
-			return nil, &unsupportedError{field: owner + "." + strings.Join(fields[:i+1], ".")}
+			return nil, unsupported(pointer, fields[:i+1]...)
 		}
 		t = field.Type
 	}
@@ -82,28 +90,42 @@ func privateField[T any](pointer any, fields ...string) (func() T, error) {
 	}, nil
 }
 
+// fieldOf returns a settable field of the struct that pointer points to. It returns the zero Value
+// if there is no such field.
+func fieldOf(pointer any, name string) reflect.Value {
+	owner := reflect.ValueOf(pointer)
+	if !isStructPointer(reflect.TypeOf(pointer)) || owner.IsNil() {
+		return reflect.Value{}
+	}
+	field := owner.Elem().FieldByName(name)
+	if !field.IsValid() {
+		return field
+	}
+	return reflect.NewAt(field.Type(), field.Addr().UnsafePointer()).Elem()
+}
+
 // privatePointer returns the address of a field of the struct that pointer points to.
 func privatePointer[T any](pointer any, name string) (*T, error) {
-	owner := reflect.ValueOf(pointer).Elem()
-	field := owner.FieldByName(name)
+	field := fieldOf(pointer, name)
 	if !field.IsValid() || field.Type() != reflect.TypeFor[T]() {
-		return nil, &unsupportedError{field: owner.Type().String() + "." + name}
+		return nil, unsupported(pointer, name)
 	}
 	return (*T)(field.Addr().UnsafePointer()), nil
 }
 
-// swapPrivate stores value in a field of the struct that pointer points to, and returns the field's
-// previous value.
-func swapPrivate(pointer any, name string, value any) (any, error) {
-	owner := reflect.ValueOf(pointer).Elem()
-	field := owner.FieldByName(name)
-	if !field.IsValid() || !reflect.TypeOf(value).AssignableTo(field.Type()) {
-		return nil, &unsupportedError{field: owner.Type().String() + "." + name}
+// swapRouterState gives a router another state. It returns the struct type of the previous state,
+// whose pointers implement [routerState].
+func swapRouterState(router actor.Process, state routerState) (reflect.Type, error) {
+	field := fieldOf(router, "state")
+	if !field.IsValid() || !reflect.TypeOf(state).AssignableTo(field.Type()) {
+		return nil, unsupported(router, "state")
 	}
-	field = reflect.NewAt(field.Type(), field.Addr().UnsafePointer()).Elem()
-	previous := field.Interface()
-	field.Set(reflect.ValueOf(value))
-	return previous, nil
+	previous, _ := reflect.TypeAssert[routerState](field)
+	if !isStructPointer(reflect.TypeOf(previous)) {
+		return nil, unsupported(router, "state")
+	}
+	field.Set(reflect.ValueOf(state))
+	return reflect.TypeOf(previous).Elem(), nil
 }
 
 // contextChains points to the composed receiver middleware and the composed context decorators of
@@ -163,17 +185,32 @@ func isRouter(process actor.Process) bool {
 	return t.Kind() == reflect.Pointer && t.Elem().PkgPath() == protoModule+"/router"
 }
 
+// contextOf returns the context of an actor that this package hasn't spawned. It takes the actor's
+// entry in the registry.
+func contextOf(process actor.Process) (actor.Context, error) {
+	mailbox, err := privatePointer[actor.Mailbox](process, "mailbox")
+	if err != nil {
+		return nil, err
+	}
+	invoker, err := privatePointer[actor.MessageInvoker](*mailbox, "invoker")
+	if err != nil {
+		return nil, err
+	}
+	context, ok := (*invoker).(actor.Context)
+	if !ok {
+		return nil, unsupported(*mailbox, "invoker")
+	}
+	return context, nil
+}
+
 // routerInternals takes the actor that manages a router's routees. It returns the router's state,
 // and the WaitGroup on which the router's spawn waits.
 func routerInternals(manager actor.Process) (routerState, *sync.WaitGroup, error) {
-	var holder any = manager
-	for _, name := range []string{"mailbox", "invoker", "actor"} {
-		read, err := privateField[any](holder, name)
-		if err != nil {
-			return nil, nil, err
-		}
-		holder = read()
+	context, err := contextOf(manager)
+	if err != nil {
+		return nil, nil, err
 	}
+	holder := context.Actor()
 	state, err := privateField[routerState](holder, "state")
 	if err != nil {
 		return nil, nil, err
@@ -181,6 +218,9 @@ func routerInternals(manager actor.Process) (routerState, *sync.WaitGroup, error
 	created, err := privateField[*sync.WaitGroup](holder, "wg")
 	if err != nil {
 		return nil, nil, err
+	}
+	if state() == nil || created() == nil {
+		return nil, nil, unsupported(holder, "state")
 	}
 	return state(), created(), nil
 }

@@ -36,9 +36,13 @@ type routing struct {
 	current  atomic.Pointer[routerState]
 	draining sync.Once
 
-	// Only the actor that manages the routees uses the remaining fields. manager is its context.
+	// Only the actor that manages the routees uses the remaining fields. manager is its context, and
+	// sender is what it has chosen to send the routed messages with.
 	manager actor.Context
+	sender  actor.SenderContext
 	routees *actor.PIDSet
+	// isPool means that the router has spawned routees of its own. Otherwise it is a group.
+	isPool bool
 }
 
 // takeOverRouting installs a [routing] if the actor that is being spawned is a router.
@@ -48,34 +52,57 @@ func (ap *actorProcess) takeOverRouting() error {
 		return nil
 	}
 	r := &routing{owner: ap, routees: actor.NewPIDSet()}
-	original, err := swapPrivate(process, "state", r)
+	stateType, err := swapRouterState(process, r)
 	if err == nil {
-		r.stateType, ap.routing = reflect.TypeOf(original).Elem(), r
+		r.stateType, ap.routing = stateType, r
 	}
 	return err
 }
 
-func (r *routing) SetSender(sender actor.SenderContext) { r.manager = sender.(actor.Context) }
+// checkRouting returns an error if the actor that has been spawned is a router, but its managing
+// actor doesn't use our [routing].
+func (ap *actorProcess) checkRouting() error {
+	process, _ := ap.actors.ProcessRegistry.GetLocal(ap.id)
+	if isRouter(process) && (ap.routing == nil || ap.routing.manager == nil) {
+		return &unsupportedError{field: "router.process.state"}
+	}
+	return nil
+}
+
+// SetSender is called when the managing actor has spawned its routees, before SetRoutees.
+func (r *routing) SetSender(sender actor.SenderContext) {
+	ap := r.owner
+	manager, err := contextOf(ap.process(ap.actors.NewLocalPID(ap.id + routerSuffix)))
+	if err != nil {
+		ap.adapter.process.exit(err)
+		return
+	}
+	r.manager, r.sender, r.isPool = manager, sender, len(manager.Children()) > 0
+}
 
 func (r *routing) GetRoutees() *actor.PIDSet { return r.routees.Clone() }
 
 func (r *routing) SetRoutees(routees *actor.PIDSet) {
-	hadRoutees := !r.routees.Empty()
+	if r.manager == nil {
+		return // the spawn is failing
+	}
+	terminated, isLoss := r.manager.Message().(*actor.Terminated)
+	if isLoss && !r.isPool && ExitReason(r.owner.actors, terminated.Who) != nil {
+		// Some versions of Proto.Actor drop a group's routee when it terminates. But this routee is
+		// a process, which its supervisor may restart under the same name.
+		return
+	}
 	r.routees = routees.Clone()
 	if !routees.Empty() {
-		state := reflect.New(r.stateType).Interface().(routerState)
-		state.SetSender(r.manager)
+		state := reflect.New(r.stateType).Interface().(routerState) // swapRouterState has checked the type
+		state.SetSender(r.sender)
 		state.SetRoutees(r.routees)
 		r.current.Store(&state)
 		return
 	}
-	r.current.Store(nil)
-	if !hadRoutees {
-		return
-	}
 	// A program that removes the last routee itself may add others later.
-	if last, ok := r.manager.Message().(*actor.Terminated); ok && !r.owner.isStopping() {
-		r.handleEmptyPool(last.Who)
+	if hadRoutees := r.current.Swap(nil) != nil; hadRoutees && isLoss && r.isPool && !r.owner.isStopping() {
+		r.handleEmptyPool(terminated.Who)
 	}
 }
 

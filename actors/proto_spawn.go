@@ -84,7 +84,12 @@ func (a *spawnAttempt) run(spawn actor.SpawnFunc, id string, props *actor.Props,
 			pid, err = nil, *failure
 		}
 	}()
-	return spawn(ap.actors, id, props, parent)
+	if pid, err = spawn(ap.actors, id, props, parent); err == nil && id == ap.id {
+		if err := ap.checkRouting(); err != nil {
+			a.failure.CompareAndSwap(nil, &err)
+		}
+	}
+	return pid, err
 }
 
 // refuse makes the spawn of self fail with err. It panics, because a hook has no other way out of a
