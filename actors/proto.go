@@ -57,9 +57,6 @@ type bridge struct {
 	// Answers and events use separate queues, so that an event subscriber can wait for an answer.
 	// If the answer queue is full, further answers become dead letters.
 	answers, events outbox
-	// warnedTypes is the set of persistent actor types for which warnOfGeneratedKey has already
-	// logged its warning.
-	warnedTypes sync.Map
 
 	// mu guards the fields below. If a process's lock is needed too, take mu first.
 	mu       sync.Mutex

@@ -20,7 +20,7 @@ import (
 // # Starting and stopping
 //
 // Starting the process blocks until the actor has handled its Started message. The start fails if
-// the internals of Proto.Actor differ from those of the versions listed in docs/actors.md.
+// the internals of Proto.Actor differ from those that this package knows.
 //
 // Stopping the process sends the actor Poison, and killing the process sends it Stop. If the actor
 // stops itself, the exit reason is [Normal].
@@ -51,9 +51,10 @@ import (
 // # Persistence
 //
 // An actor that uses Proto.Actor's persistence plugin can only be spawned if its process has a
-// name; otherwise the process fails. The key of the actor's journal is the system's NamePrefix
-// followed by "name", or by "name/child" for a child. If another process's actor has that key, the
-// spawn fails with actor.ErrNameExists.
+// name; otherwise the process fails. It also fails if the persistent actor is a descendant, and it
+// or one of its ancestors doesn't come from SpawnNamed, as a pool's routees don't. The key of the
+// actor's journal is the system's NamePrefix followed by "name", or by "name/child" for a child. If
+// another process's actor has that key, the spawn fails with actor.ErrNameExists.
 //
 // After a panic, the actor's state may be half changed. So PersistSnapshot then stores nothing
 // while the actor stops or restarts.

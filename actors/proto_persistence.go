@@ -54,8 +54,9 @@ func (ap *actorProcess) registeredName() string {
 }
 
 // preparePersistent puts a [journalWriter] around an actor that has just been produced. It returns
-// nil if the actor isn't persistent.
-func (ap *actorProcess) preparePersistent(c actor.Context) (*journalWriter, error) {
+// nil if the actor isn't persistent. hasGeneratedID means that the actor or one of its ancestors
+// below the process has no name.
+func (ap *actorProcess) preparePersistent(c actor.Context, hasGeneratedID bool) (*journalWriter, error) {
 	if _, ok := c.Actor().(persistentActor); !ok {
 		return nil, nil
 	}
@@ -67,8 +68,11 @@ func (ap *actorProcess) preparePersistent(c actor.Context) (*journalWriter, erro
 		return nil, err
 	}
 	name := ap.registeredName()
-	if name == "" {
-		return nil, ap.forbidJournal(c, chains)
+	switch {
+	case name == "":
+		return nil, ap.forbidJournal(c, chains, "name its process with actors.WithName")
+	case hasGeneratedID: // the counter in its key may have been another actor's in the last run
+		return nil, ap.forbidJournal(c, chains, "spawn it and its ancestors with SpawnNamed, or use a group of named actors for a pool")
 	}
 	context, ok := c.(supervisingContext)
 	if !ok {
@@ -77,21 +81,16 @@ func (ap *actorProcess) preparePersistent(c actor.Context) (*journalWriter, erro
 	key := strings.Replace(c.Self().Id, ap.id, name, 1)
 	w := &journalWriter{supervisingContext: context, owner: ap, key: key, process: ap.process(c.Self())}
 	w.install(chains)
-	// The key of a child without a name differs after a restart of its parent, with or without this
-	// package. Every ID that Proto.Actor generates contains a dollar sign.
-	if isGenerated := strings.Contains(strings.TrimPrefix(key, name), "$"); isGenerated {
-		ap.warnOfGeneratedKey(c.Actor(), key)
-	}
 	return w, nil
 }
 
-// forbidJournal makes a process without a name fail if one of its actors uses the plugin. Merely
+// forbidJournal makes the process fail if an actor without a stable key uses the plugin. Merely
 // embedding the mixin is harmless.
 //
 // If the actor's middleware includes the plugin, the spawn fails. If other middleware wraps the
 // plugin, that only shows when the plugin opens the journal, after the actor has handled Started.
-func (ap *actorProcess) forbidJournal(c actor.Context, chains contextChains) error {
-	refusal := fmt.Errorf("the persistent actor %T needs a stable key for its journal: name its process with actors.WithName", c.Actor())
+func (ap *actorProcess) forbidJournal(c actor.Context, chains contextChains, advice string) error {
+	refusal := fmt.Errorf("the persistent actor %T needs a stable key for its journal: %s", c.Actor(), advice)
 	hasPlugin, err := listsPlugin(c)
 	if err != nil {
 		return err
@@ -123,17 +122,6 @@ type refusingJournal struct {
 func (j refusingJournal) Restart() {
 	j.owner.abort(j.refusal)
 	panic(j.refusal)
-}
-
-// warnOfGeneratedKey logs one warning for each type of actor, so that neither restarts nor a large
-// number of children fill the log.
-func (ap *actorProcess) warnOfGeneratedKey(a actor.Actor, key string) {
-	if _, warned := ap.warnedTypes.LoadOrStore(reflect.TypeOf(a), true); warned {
-		return
-	}
-	ap.sys.log.Warn("journal_without_name", slog.Any("process", ap.adapter.process), slog.String("part", "process"),
-		slog.String("actor", fmt.Sprintf("%T", a)), slog.String("key", key),
-		slog.String("advice", "this key changes when the actor's parent is restarted; spawn the actor with SpawnNamed"))
 }
 
 // awaitJournals delays the start of a process until its journals are safe to replay. Persistent

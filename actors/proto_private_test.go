@@ -20,6 +20,25 @@ func TestErrorNamesChangedProtoActorPrivateField(t *testing.T) {
 	}
 }
 
+// futureRouter is the registry entry of a router in a version of Proto.Actor with other internals.
+type futureRouter struct {
+	actor.Process
+	state   any
+	mailbox actor.Mailbox //nolint:unused // read by reflection
+}
+
+func TestChangedInternalsGiveAnErrorAndNoPanic(t *testing.T) {
+	for name, process := range map[string]actor.Process{
+		"nil": nil, "a nil pointer": (*futureRouter)(nil), "no pointer": futureRouter{}, "other fields": &receiver{},
+		"empty fields": &futureRouter{}, "another state": &futureRouter{state: new(int)},
+	} {
+		_, err := swapRouterState(process, &routing{})
+		assert.ErrorAs(t, err, new(*unsupportedError), name)
+		_, _, err = routerInternals(process)
+		assert.ErrorAs(t, err, new(*unsupportedError), name)
+	}
+}
+
 // futureContext is the context of a version of Proto.Actor that has renamed the stash.
 type futureContext struct {
 	actorContext

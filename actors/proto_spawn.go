@@ -1,7 +1,9 @@
 package actors
 
 import (
+	"runtime"
 	"slices"
+	"strings"
 	"sync/atomic"
 
 	"github.com/asynkron/protoactor-go/actor"
@@ -21,18 +23,45 @@ func (ap *actorProcess) spawn() (err error) {
 			ap.actors.ProcessRegistry.Remove(ap.actors.NewLocalPID(ap.id))
 		}
 	}()
-	props, attempt := *ap.props, &spawnAttempt{owner: ap}
+	props, attempt := *ap.props, &spawnAttempt{owner: ap, id: ap.id}
 	props.Configure(actor.WithGuardian(nil))
-	if ap.pid, err = attempt.run(propsSpawner(), ap.id, &props, spawner{actor.NewRootContext(ap.actors, nil), attempt}); err == nil {
+	if ap.pid, err = attempt.run(propsSpawner(), &props, spawner{actor.NewRootContext(ap.actors, nil), attempt}); err == nil {
 		ap.target = ap.process(ap.pid)
 	}
 	return err
 }
 
-// spawnChild is the spawn middleware of the actor and its descendants.
-func (ap *actorProcess) spawnChild(next actor.SpawnFunc) actor.SpawnFunc {
+// spawnChild is the spawn middleware of the actors that a has spawned.
+func (a *spawnAttempt) spawnChild(next actor.SpawnFunc) actor.SpawnFunc {
 	return func(_ *actor.ActorSystem, id string, props *actor.Props, parent actor.SpawnerContext) (*actor.PID, error) {
-		return (&spawnAttempt{owner: ap}).run(next, id, props, parent)
+		parentID := parent.Self().Id
+		isUnnamed := mayBeGenerated(id, parentID) && isCalledBySpawn()
+		child := &spawnAttempt{owner: a.owner, id: id, isUnnamed: isUnnamed || a.hasGenerated(parentID)}
+		return child.run(next, props, parent)
+	}
+}
+
+// mayBeGenerated reports whether Proto.Actor may have generated what id has in addition to base.
+// Every ID that it generates contains a dollar sign.
+func mayBeGenerated(id, base string) bool {
+	return strings.Contains(strings.Replace(id, base, "", 1), "$")
+}
+
+// isCalledBySpawn reports whether the current spawn began in a context's Spawn or SpawnPrefix.
+// Middleware only gets the ID, and a name that was given to SpawnNamed can contain a dollar sign
+// too.
+func isCalledBySpawn() bool {
+	var callers [64]uintptr
+	frames := runtime.CallersFrames(callers[:runtime.Callers(2, callers[:])])
+	for {
+		frame, more := frames.Next()
+		method, isProto := strings.CutPrefix(frame.Function, protoModule+"/actor.")
+		if isProto && (strings.HasSuffix(method, ".Spawn") || strings.HasSuffix(method, ".SpawnPrefix")) {
+			return true
+		}
+		if !more {
+			return false
+		}
 	}
 }
 
@@ -65,12 +94,20 @@ func (s spawner) Self() *actor.PID {
 // spawnAttempt is one call of a spawn function. For a pool, it includes the spawns of the routees.
 type spawnAttempt struct {
 	owner *actorProcess
+	id    string
+	// isUnnamed means that id contains a counter of Proto.Actor's, because the actor or one of its
+	// ancestors below the process was spawned without a name.
+	isUnnamed bool
 	// failure is set if the spawn must fail.
 	failure atomic.Pointer[error]
 }
 
-func (a *spawnAttempt) run(spawn actor.SpawnFunc, id string, props *actor.Props, parent actor.SpawnerContext) (pid *actor.PID, err error) {
-	ap := a.owner
+// hasGenerated reports whether the ID of an actor that a has spawned contains a counter of
+// Proto.Actor's. That of a routee always does.
+func (a *spawnAttempt) hasGenerated(id string) bool { return a.isUnnamed || mayBeGenerated(id, a.id) }
+
+func (a *spawnAttempt) run(spawn actor.SpawnFunc, props *actor.Props, parent actor.SpawnerContext) (pid *actor.PID, err error) {
+	ap, id := a.owner, a.id
 	if props, err = a.addHooks(props); err != nil {
 		return nil, err
 	}
@@ -119,7 +156,7 @@ func (a *spawnAttempt) addHooks(original *actor.Props) (*actor.Props, error) {
 	ownHooks := *onInit
 	*onInit = []func(actor.Context){func(c actor.Context) { a.initActor(c, ownHooks) }}
 	*middleware = slices.Clip(*middleware) // or Configure would append to the original's array
-	return props.Configure(actor.WithSpawnMiddleware(a.owner.spawnChild), actor.WithMailbox(func() actor.Mailbox {
+	return props.Configure(actor.WithSpawnMiddleware(a.spawnChild), actor.WithMailbox(func() actor.Mailbox {
 		return &actorMailbox{Mailbox: newMailbox(), owner: a.owner, attempt: a}
 	})), nil
 }
@@ -128,7 +165,7 @@ func (a *spawnAttempt) addHooks(original *actor.Props) (*actor.Props, error) {
 // actor's OnInit hooks. They may make Proto.Actor apply the context decorators, so they run after
 // ours has been added. They may also panic, so they run before the journal is reserved.
 func (a *spawnAttempt) initActor(c actor.Context, ownHooks []func(actor.Context)) {
-	writer, err := a.owner.preparePersistent(c)
+	writer, err := a.owner.preparePersistent(c, a.hasGenerated(c.Self().Id))
 	if err != nil {
 		a.refuse(c.Self(), err)
 	}

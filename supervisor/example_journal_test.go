@@ -3,6 +3,7 @@ package supervisor_test
 import (
 	"context"
 	"fmt"
+	"strings"
 
 	"github.com/asynkron/protoactor-go/actor"
 	"github.com/asynkron/protoactor-go/persistence"
@@ -25,21 +26,25 @@ func copyJournal(store persistence.ProviderState, from, to string) {
 	}
 }
 
-// basket is a persistent actor. Its events and its snapshots both list items.
+// basket is a persistent actor that answers each item with its content. Its events and its
+// snapshots both list items.
 type basket struct {
 	persistence.Mixin
 	items string
 }
 
 func (b *basket) Receive(c actor.Context) {
-	switch msg := c.Message().(type) {
-	case *wrapperspb.StringValue:
-		if !b.Recovering() {
-			b.PersistReceive(msg)
-		}
-		b.items += msg.GetValue()
-	case string:
-		c.Respond(b.Name() + ":" + b.items)
+	item, ok := c.Message().(*wrapperspb.StringValue)
+	if !ok {
+		return
+	}
+	caller := c.Sender()
+	if !b.Recovering() {
+		b.PersistReceive(item)
+	}
+	b.items += " " + strings.Fields(item.GetValue())[0] // an empty item panics, also in each replay
+	if !b.Recovering() {
+		c.Send(caller, b.Name()+":"+b.items)
 	}
 }
 
@@ -68,8 +73,7 @@ func ExampleActor_journal() {
 		fmt.Println(err)
 		return
 	}
-	sys.Whereis("basket").Cast(wrapperspb.String(" plum"))
-	fmt.Println(sys.Whereis("basket").Call(ctx, "what is in it"))
+	fmt.Println(sys.Whereis("basket").Call(ctx, wrapperspb.String(" plum")))
 	fmt.Println(top.Stop(ctx, actors.Shutdown))
 	// Output:
 	// basket: apple pear plum <nil>

@@ -296,7 +296,9 @@ func (m *machine) handleStartFailure(c *child, err error) {
 		m.settle(c)
 		return
 	}
-	m.publish(ChildStartFailed, c, err)
+	if !m.isRunningAlready(err) { // otherwise the caller gets the running child, and nothing has failed
+		m.publish(ChildStartFailed, c, err)
+	}
 	j.starts = nil
 	switch j.kind {
 	case jobBoot:
@@ -316,8 +318,14 @@ func (m *machine) handleStartFailure(c *child, err error) {
 // registered name. A caller has then started the child anew while it was down, so the restart isn't
 // needed, and could never succeed.
 func (m *machine) isReplaced(err error) bool {
+	return m.job.kind == jobRestart && m.isRunningAlready(err)
+}
+
+// isRunningAlready reports whether a dynamic child's start has failed because another child has its
+// registered name.
+func (m *machine) isRunningAlready(err error) bool {
 	taken, ok := err.(*actors.AlreadyStartedError) //nolint:errorlint // as the start returned it, not as a part of another failure
-	return ok && m.isDynamic() && m.job.kind == jobRestart && m.children.byPID[taken.PID] != nil
+	return ok && m.isDynamic() && m.children.byPID[taken.PID] != nil
 }
 
 // startFailure returns the error that StartChild, StartChildWith or RestartChild reports for a

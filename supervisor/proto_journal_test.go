@@ -295,6 +295,25 @@ func TestEachChildOfAnActorTemplateHasItsOwnNameAndJournal(t *testing.T) {
 	})
 }
 
+func TestStartingAChildThatIsRunningLogsNoFailure(t *testing.T) {
+	inHousehold(t, func(t *testing.T, at *actorTree) {
+		log := at.newLoggedSystem()
+		sup := at.startAccounts(supervisor.Backoff{})
+		_, err := supervisor.StartChildWith(t.Context(), sup, "ada")
+		require.NoError(t, err)
+		_, err = supervisor.StartChildWith(t.Context(), sup, "ada")
+		require.ErrorAs(t, err, new(*actors.AlreadyStartedError))
+		synctest.Wait()
+		assert.NotContains(t, log.String(), "failed")
+
+		at.supervise("bob", actor.PropsFromFunc(nothing))
+		_, err = supervisor.StartChildWith(t.Context(), sup, "bob")
+		require.ErrorAs(t, err, new(*actors.AlreadyStartedError))
+		synctest.Wait()
+		assert.Contains(t, log.String(), "child_start_failed", "a process that isn't its child has the name")
+	})
+}
+
 func TestADynamicChildThatWasStartedAgainWhileItWasDownIsNotRestarted(t *testing.T) {
 	inHousehold(t, func(t *testing.T, at *actorTree) {
 		sup := at.startAccounts(supervisor.Backoff{Min: time.Second})

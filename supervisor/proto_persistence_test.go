@@ -7,7 +7,6 @@ import (
 	"log/slog"
 	"maps"
 	"slices"
-	"strings"
 	"sync"
 	"testing"
 	"testing/synctest"
@@ -15,6 +14,7 @@ import (
 
 	"github.com/asynkron/protoactor-go/actor"
 	"github.com/asynkron/protoactor-go/persistence"
+	"github.com/asynkron/protoactor-go/router"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	"google.golang.org/protobuf/proto"
@@ -443,33 +443,47 @@ func (at *actorTree) newLoggedSystem() fmt.Stringer {
 	return log
 }
 
-func TestAPersistentChildWithoutANameGetsOneWarning(t *testing.T) {
-	spawnsUnnamed := func(account *actor.Props) *actor.Props {
-		return actor.PropsFromFunc(on[*actor.Started](func(c actor.Context) { c.Spawn(account) }))
+func TestAPersistentDescendantWithAGeneratedIDIsRefused(t *testing.T) {
+	j := newJournals(t)
+	depositor := on[*persistence.ReplayComplete](deposit)
+	produce := actor.WithProducer(func() actor.Actor { return &account{before: depositor} })
+	wrapped := actor.WithReceiverMiddleware(func(next actor.ReceiverFunc) actor.ReceiverFunc { return persistence.Using(j)(next) })
+	spawns := func(child *actor.Props) *actor.Props {
+		return actor.PropsFromFunc(on[*actor.Started](func(c actor.Context) { c.Spawn(child) }))
 	}
-	for name, test := range map[string]struct {
-		name     string
-		family   func(*actor.Props) *actor.Props
-		warnings int
-	}{
-		"only its parent has one": {"top", spawnsUnnamed, 1},
-		"both have names":         {"top$", families["top/kid"], 0},
+	spawnsWithPrefix := func(c actor.Context) { c.SpawnPrefix(j.account(depositor), "kid") }
+	pool := router.NewRoundRobinPool(2, produce, actor.WithReceiverMiddleware(persistence.Using(j)))
+	for name, props := range map[string]*actor.Props{
+		"Spawn":                 spawns(j.account(depositor)),
+		"SpawnPrefix":           actor.PropsFromFunc(on[*actor.Started](spawnsWithPrefix)),
+		"an unnamed parent":     spawns(parentOf("kid", parentOf("baby", j.account(depositor)))),
+		"a wrapped plugin":      spawns(actor.PropsFromFunc(nil, produce, wrapped)),
+		"a routee":              pool,
+		"a routee further down": parentOf("pool", pool),
+		"a routee's child": router.NewRoundRobinPool(1, actor.WithFunc(on[*actor.Started](func(c actor.Context) {
+			_, _ = c.SpawnNamed(j.account(depositor), "kid") // the process fails although the error is ignored
+		}))),
 	} {
 		t.Run(name, func(t *testing.T) {
 			inHousehold(t, func(t *testing.T, at *actorTree) {
-				log, j := at.newLoggedSystem(), newJournals(t)
-				props := test.family(j.account(on[*persistence.ReplayComplete](deposit)))
-				child := supervisor.Actor("id", props, actors.WithName(test.name))
-				sup := at.start(supervisor.Spec{Children: []supervisor.ChildSpec{child}})
-				for range 3 {
-					require.NoError(t, supervisor.TerminateChild(t.Context(), sup, "id"))
-					_, err := supervisor.RestartChild(t.Context(), sup, "id")
-					require.NoError(t, err)
-				}
+				pid, err := at.sys.Start(t.Context(), actors.FromProps(props), actors.WithName("top"))
 				synctest.Wait()
-				assert.NotEmpty(t, j.keys(), "it isn't refused")
-				assert.Equal(t, test.warnings, strings.Count(log.String(), "level=WARN msg=journal_without_name"))
+				if err == nil { // a child starts after its parent
+					err = pid.Reason()
+				}
+				require.ErrorContains(t, err, "SpawnNamed")
+				assert.Empty(t, j.keys())
+				assert.Zero(t, at.sys.Lingering())
 			})
 		})
 	}
+}
+
+func TestANameMayLookLikeAGeneratedID(t *testing.T) {
+	inHousehold(t, func(t *testing.T, at *actorTree) {
+		j := newJournals(t)
+		at.supervise("top$", parentOf("$1", parentOf("ke$ha", j.account(on[*persistence.ReplayComplete](deposit)))))
+		assert.EqualValues(t, 100, at.balance("top$"))
+		assert.Equal(t, []string{"top$/$1/ke$ha"}, j.keys())
+	})
 }

@@ -91,6 +91,18 @@ func TestAPoolThatItsProgramHasEmptiedWaitsForRoutees(t *testing.T) {
 	})
 }
 
+func TestAGroupOutlivesItsRoutees(t *testing.T) {
+	inHousehold(t, func(t *testing.T, at *actorTree) {
+		routee := at.Root.Spawn(actor.PropsFromFunc(nil, doesJobs))
+		at.supervise("group", router.NewRoundRobinGroup(routee))
+		group := at.sys.Whereis("group")
+		require.NoError(t, at.Root.StopFuture(routee).Wait())
+		synctest.Wait()
+		assert.Equal(t, actor.ErrDeadLetter, at.request("group", job(0))())
+		assert.True(t, group.Alive())
+	})
+}
+
 func TestAStoppedPoolAnswersEveryQueuedRequest(t *testing.T) {
 	inEachPool(t, func(t *testing.T, at *actorTree, newPool func(int, ...actor.PropsOption) *actor.Props) {
 		sup := at.supervise("pool", newPool(2, doesJobs))

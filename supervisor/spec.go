@@ -201,6 +201,10 @@ func Template[A any](id string, fresh func(arg A) actors.Process, opts ...actors
 //
 // StartChildWith fails with an *actors.AlreadyStartedError, which has the PID, if a child already
 // has the name. It fails with an *ArgumentError if its argument is not a string, or is empty.
+//
+// The restarts of all children count towards one [Spec.Intensity], so a single child that keeps
+// failing ends them all. If the children are independent entities, make the template [Temporary],
+// and start each child when it is needed, as the example does.
 func ActorTemplate(id string, props func(name string) *actor.Props, opts ...actors.StartOption) ChildSpec {
 	opts = slices.Clip(append([]actors.StartOption{actors.WithKind("actor")}, opts...))
 	return ChildSpec{ID: id, StartWith: func(c *actors.Context, arg any) (*actors.PID, error) {
@@ -391,7 +395,8 @@ const (
 	ChildRestarting
 	// ChildIgnored reports a start that was not needed (actors.ErrIgnore).
 	ChildIgnored
-	// ChildStartFailed reports a failed start or restart.
+	// ChildStartFailed reports a failed start or restart, except a StartChildWith for a child that
+	// is already running.
 	ChildStartFailed
 	// GaveUp reports that the supervisor ends because of too many restarts. ID is the child that
 	// needed the last restart.

@@ -9,5 +9,5 @@
 // tests of package supervisor.
 //
 // It is a module of its own, so that programs that embed Shearpin don't get gRPC and OpenTracing.
-// ".ci/run protoactor" runs it with both supported versions of Proto.Actor.
+// ".ci/run protoactor" runs it.
 package protoactor

@@ -2,7 +2,6 @@ package protoactor
 
 import (
 	"log/slog"
-	"strings"
 	"testing/synctest"
 
 	"github.com/asynkron/protoactor-go/actor"
@@ -114,13 +113,24 @@ var persistencePrograms = []program{
 		},
 	},
 	{
-		name: "persistence/a routee survives its crash", want: "100, true",
+		name: "persistence/a pool's routee survives its crash", want: "started true, 100",
+		supervised: "started false, future: dead letter", exception: needsName,
 		run: func(w *world) {
-			pid := w.spawn("pool", router.NewRoundRobinPool(1, newProvider().options(func() {})...))
+			pid, err := w.trySpawn("pool", router.NewRoundRobinPool(1, newProvider().options(func() {})...))
+			w.see("started", err == nil)
 			w.send(pid, deposit)
 			w.send(pid, crash)
 			w.ask(pid, balance)
-			w.ask(pid, func(c actor.Context) { c.Respond(strings.HasPrefix(c.Actor().(*account).Name(), "pool/router/")) })
+		},
+	},
+	{
+		name: "persistence/a group's routee survives its crash", want: "100, account",
+		run: func(w *world) {
+			pid := w.spawn("group", router.NewRoundRobinGroup(w.spawn("account", newProvider().account())))
+			w.send(pid, deposit)
+			w.send(pid, crash)
+			w.ask(pid, balance)
+			w.ask(pid, key)
 		},
 	},
 	{
