@@ -17,6 +17,9 @@ type program struct {
 	run  func(w *world)
 	// want is what the callers see under Proto.Actor's own supervision.
 	want string
+	// fixed is what they see instead with a later version of Proto.Actor, if want shows a bug that
+	// it has fixed.
+	fixed string
 	// supervised is what they see under Shearpin's, if that is different. exception is then the
 	// title of the exception in the manual that explains the difference.
 	supervised, exception string
@@ -57,7 +60,11 @@ func (p program) observe(t *testing.T, isSupervised bool) (seen string) {
 }
 
 func (p program) compare(t *testing.T) {
-	t.Run("Proto.Actor", func(t *testing.T) { assert.Equal(t, p.want, p.observe(t, false)) })
+	t.Run("Proto.Actor", func(t *testing.T) {
+		if seen := p.observe(t, false); p.fixed == "" || seen != p.fixed {
+			assert.Equal(t, p.want, seen)
+		}
+	})
 	t.Run("Shearpin", func(t *testing.T) {
 		want := p.want
 		if p.exception != "" {

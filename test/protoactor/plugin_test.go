@@ -73,7 +73,8 @@ var pluginPrograms = []program{
 	{
 		// The plugin only cancels its timer on Stopped. So under Proto.Actor, the timer from before
 		// the crash stops the actor although it is busy.
-		name: "plugin/a busy actor after a crash", want: "pong, future: dead letter", supervised: "pong, pong", exception: newActor,
+		name: "plugin/a busy actor after a crash", want: "pong, future: dead letter", fixed: "pong, pong",
+		supervised: "pong, pong", exception: newActor,
 		run: func(w *world) {
 			w.restart = supervisor.Transient
 			pid := w.spawn("sleeper", w.sleeper(newProvider()))

@@ -125,7 +125,8 @@ var routerPrograms = []program{
 		},
 	},
 	{
-		name: "router/all routees of a pool fail", want: "the sender panics", supervised: "1", exception: wholePool,
+		name: "router/all routees of a pool fail", want: "the sender panics", fixed: "future: timeout",
+		supervised: "1", exception: wholePool,
 		run: func(w *world) {
 			pid := w.spawn("pool", router.NewRoundRobinPool(1, actor.WithProducer(newWorker)))
 			for range 11 { // the router restarts a routee ten times
