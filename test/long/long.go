@@ -5,11 +5,29 @@
 package long
 
 import (
+	"runtime/debug"
 	"slices"
+	"strings"
 	"testing"
 
 	"github.com/shearpin/shearpin/test/needs"
 )
+
+// Enabled reports whether the build tag "long" is set. It comes from the program's build settings,
+// because a constant would make Go compile each package that uses it a second time.
+var Enabled = slices.Contains(strings.Split(setting("-tags"), ","), "long")
+
+// setting returns the value of a flag with which the program was built.
+func setting(flag string) string {
+	if info, ok := debug.ReadBuildInfo(); ok {
+		for _, s := range info.Settings {
+			if s.Key == flag {
+				return s.Value
+			}
+		}
+	}
+	return ""
+}
 
 // Choose returns full if the tag is set, and quick otherwise.
 func Choose[T any](quick, full T) T {
