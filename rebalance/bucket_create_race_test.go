@@ -16,6 +16,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/test/long"
+	"github.com/shearpin/shearpin/test/race"
 )
 
 // removals are the calls that take the node n3 out of service.
@@ -49,6 +50,7 @@ var removals = map[string]func(context.Context, *Cluster) error{
 // call takes a node out of service. Either call may be refused, but the bucket must never have a
 // server that isn't an active member.
 func TestANodeThatIsRemovedAtAnyPointGetsNoNewBucket(t *testing.T) {
+	race.Never(t)
 	for name, remove := range removals {
 		t.Run(name, func(t *testing.T) {
 			if name != "RemoveNode" {

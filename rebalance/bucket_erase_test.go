@@ -11,6 +11,7 @@ import (
 
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/test/long"
+	"github.com/shearpin/shearpin/test/race"
 )
 
 // erase flushes or deletes the bucket.
@@ -221,6 +222,7 @@ func (fc *fakeCluster) requireAllOrNothing(deletes bool) {
 // The next manager completes the erasure.
 func TestAManagerThatDiesAtAnyPointOfAnErasure(t *testing.T) {
 	long.Only(t)
+	race.Never(t)
 	everyPointOfAnErasure(t, func(t *testing.T, fc *fakeCluster, deletes bool, at int) {
 		reached := fc.hangAt(at)
 		reported := make(chan struct{})
@@ -246,6 +248,7 @@ func TestAManagerThatDiesAtAnyPointOfAnErasure(t *testing.T) {
 // An operation fails, or is never answered.
 func TestAnErasureThatFailsAtAnyPoint(t *testing.T) {
 	long.Only(t)
+	race.Never(t)
 	everyPointOfAnErasure(t, func(t *testing.T, fc *fakeCluster, deletes bool, at int) {
 		fc.world.setGate(func(ctx context.Context, op fakeOp) error {
 			switch {

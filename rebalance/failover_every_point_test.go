@@ -12,6 +12,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/repair"
 	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 	"github.com/shearpin/shearpin/test/long"
+	"github.com/shearpin/shearpin/test/race"
 )
 
 // At every operation of a rebalance a node dies, and is failed over: the one that leaves, one that
@@ -19,6 +20,7 @@ import (
 // completes without it.
 func TestANodeThatDiesAtAnyPointOfARebalanceIsFailedOver(t *testing.T) {
 	long.Only(t)
+	race.Never(t)
 	t.Parallel()
 	for _, victim := range []string{"n0", "n1", "n3"} {
 		t.Run(victim, func(t *testing.T) {
@@ -103,6 +105,7 @@ func everyPointOfAFailover(t *testing.T, interrupt func(t *testing.T, fc *fakeCl
 
 // Whichever operation fails, repeating the failover completes it.
 func TestAFailoverThatFailsAtAnyPoint(t *testing.T) {
+	race.Never(t)
 	everyPointOfAFailover(t, func(t *testing.T, fc *fakeCluster, at int) {
 		fc.world.setGate(func(_ context.Context, op fakeOp) error {
 			if op.Number == at {
@@ -117,6 +120,7 @@ func TestAFailoverThatFailsAtAnyPoint(t *testing.T) {
 }
 
 func TestAFailoverThatHangsAtAnyPoint(t *testing.T) {
+	race.Never(t)
 	everyPointOfAFailover(t, func(t *testing.T, fc *fakeCluster, at int) {
 		fc.world.setGate(func(ctx context.Context, op fakeOp) error {
 			if op.Number != at {
@@ -143,6 +147,7 @@ func (w knownDown) Heard(node string) bool { return node != w.node }
 
 // The next manager completes the failover by itself.
 func TestAManagerThatDiesAtAnyPointOfAFailover(t *testing.T) {
+	race.Never(t)
 	everyPointOfAFailover(t, func(t *testing.T, fc *fakeCluster, at int) {
 		// Without agents, the next manager only trusts the replicas if this one has
 		// seen the node go down.

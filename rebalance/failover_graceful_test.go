@@ -15,6 +15,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 	"github.com/shearpin/shearpin/test/long"
+	"github.com/shearpin/shearpin/test/race"
 )
 
 func (fc *fakeCluster) startGracefulFailover(nodes ...string) *Run {
@@ -133,6 +134,7 @@ func TestAGracefulFailoverPutsItsNodesLastInEachChain(t *testing.T) {
 // node is failed over.
 func TestAGracefulFailoverThatIsStoppedAtAnyPoint(t *testing.T) {
 	long.Only(t)
+	race.Never(t)
 	t.Parallel()
 	operations := 0
 	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {

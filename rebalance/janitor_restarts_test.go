@@ -18,6 +18,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 	"github.com/shearpin/shearpin/test/long"
+	"github.com/shearpin/shearpin/test/race"
 )
 
 // In these tests the periodic janitor runs once a day, so it plays no part in them.
@@ -520,6 +521,7 @@ func TestKillJustBeforeStreamsOpenCausesNoReplicaRollback(t *testing.T) {
 // The active of a vbucket is killed, and is back at once without its last writes, whatever is being
 // done with the vbucket. Its replicas have them, and keep them.
 func TestAnActiveIsKilledAtAnyPoint(t *testing.T) {
+	race.Never(t)
 	killed := 0
 	everyPoint(t, func(t *testing.T, fc *fakeCluster, at int) {
 		var active string

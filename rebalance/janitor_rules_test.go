@@ -18,6 +18,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
+	"github.com/shearpin/shearpin/test/race"
 )
 
 // The rules that the janitor always obeys, and the order of its repairs. The tests are named after
@@ -234,6 +235,7 @@ func TestRule_runs_after_a_failure(t *testing.T) {
 }
 
 func TestRule_runs_by_time(t *testing.T) {
+	race.Slow(t)
 	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
 		fc.runJanitorEvery(time.Minute)
 		reasons := fc.janitorReasons()

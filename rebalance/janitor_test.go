@@ -18,6 +18,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/publish"
 	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
+	"github.com/shearpin/shearpin/test/race"
 )
 
 func TestTheJanitorLeavesAHealthyBucketAlone(t *testing.T) {
@@ -35,6 +36,7 @@ func TestTheJanitorLeavesAHealthyBucketAlone(t *testing.T) {
 
 // It takes no epoch and writes nothing.
 func TestAPeriodicRunWithNothingToRepairOnlyReads(t *testing.T) {
+	race.Slow(t)
 	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
 		require.NoError(t, after(t.Context(), 2*publish.AttemptLimit), "the publisher sends its first map twice")
 		fc.runJanitorEvery(time.Minute)

@@ -13,6 +13,7 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance/internal/rebalancer"
 	"github.com/shearpin/shearpin/test/long"
+	"github.com/shearpin/shearpin/test/race"
 )
 
 // abortScenario is a rebalance in which one move is aborted when a chosen operation
@@ -247,6 +248,7 @@ func TestAnAbortThatFailsEndsTheRebalance(t *testing.T) {
 
 // An abort is always answered, and the answer matches what happens to the move.
 func TestAMoveThatIsAbortedAtAnyPoint(t *testing.T) {
+	race.Never(t)
 	aborted, refused := 0, 0
 	everyPoint(t, func(t *testing.T, fc *fakeCluster, at int) {
 		before := fc.chains()

@@ -10,6 +10,8 @@ import (
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+
+	"github.com/shearpin/shearpin/test/race"
 )
 
 // giveNodesANewerMap raises the revision of the maps on all nodes, as another manager would.
@@ -28,6 +30,7 @@ func (fc *fakeCluster) giveNodesANewerMap() {
 // Each operation takes a millisecond. The commands that were on their way when the hold began may
 // still finish, but no other change may follow.
 func TestAHoldEndsARebalanceAtAnyPoint(t *testing.T) {
+	race.Never(t)
 	const inFlight = 5 * time.Millisecond
 	changes := []string{
 		"state active", "state replica", "state dead", "open", "takeover", "delete", "manifest", "configuration", "enable traffic",

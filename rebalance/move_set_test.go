@@ -15,6 +15,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/planner"
 	"github.com/shearpin/shearpin/rebalance/internal/rebalancer"
 	"github.com/shearpin/shearpin/test/long"
+	"github.com/shearpin/shearpin/test/race"
 )
 
 // afterFailover runs a test on a bucket whose vbuckets are small enough for sets. Half of them
@@ -106,6 +107,7 @@ func TestMoveSetIsReportedLikeSingleMoves(t *testing.T) {
 
 func TestASetThatIsInterruptedAtAnyPoint(t *testing.T) {
 	long.Only(t)
+	race.Never(t)
 	t.Parallel()
 	var operations []fakeOp
 	afterFailover(t, 8, func(t *testing.T, fc *fakeCluster) {

@@ -15,6 +15,7 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 	"github.com/shearpin/shearpin/test/long"
+	"github.com/shearpin/shearpin/test/race"
 )
 
 // These tests define progress for each step. Without progress the move fails, and its error names
@@ -76,6 +77,7 @@ const (
 
 func TestWatchdog_backfill(t *testing.T) {
 	long.Only(t)
+	race.Slow(t)
 	stands := stalledStep{
 		limit: watchdogLimit, slack: probePause + lastPoll,
 		want: `step backfill of vb 0 made no progress for 2m0s: waited for n3: backfill from n0 (status "backfilling", 5000 items left)`,
@@ -136,6 +138,7 @@ func TestWatchdog_backfill(t *testing.T) {
 // The wait before the topology of both chains is set, and the one after it.
 func TestWatchdog_persistence(t *testing.T) {
 	long.Only(t)
+	race.Slow(t)
 	for nth, step := range []Step{StepPersist, StepBarrier} {
 		stands := stalledStep{
 			hang: "persistence", node: nodeN, nth: nth + 1, limit: watchdogLimit, slack: probePause,
@@ -191,6 +194,7 @@ func TestWatchdog_persistence(t *testing.T) {
 // an answer that is lost.
 func TestWatchdog_takeover(t *testing.T) {
 	long.Only(t)
+	race.Slow(t)
 	stands := stalledStep{
 		hang: "takeover", node: nodeN, nth: 1, limit: watchdogLimit, slack: probePause,
 		want: "step takeover of vb 0 made no progress for 2m0s: waited for n3: takeover from n0",
@@ -211,6 +215,7 @@ func TestWatchdog_takeover(t *testing.T) {
 }
 
 func TestWatchdog_state_change(t *testing.T) {
+	race.Slow(t)
 	t.Run("of a copy that is built", stalledStep{
 		hang: "state replica", node: nodeN, nth: 1, limit: watchdogLimit,
 		want: "step replica of vb 0 made no progress for 2m0s: waited for n3: state replica",
@@ -235,6 +240,7 @@ func TestUnansweredQueryFailsMoveAndAppearsInError(t *testing.T) {
 
 // A copy that cannot be deleted does not fail the move. It is reported as a leftover.
 func TestWatchdog_deletion(t *testing.T) {
+	race.Slow(t)
 	inMoveWorld(t, oldChain, func(t *testing.T, w *moveWorld) {
 		w.breakAt("delete", nodeB, 1, func(ctx context.Context) error {
 			<-ctx.Done()

@@ -15,6 +15,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/test/long"
+	"github.com/shearpin/shearpin/test/race"
 )
 
 // inRetryingCluster is inFakeCluster with retries.
@@ -218,6 +219,7 @@ func TestTheNextManagerResumesARebalance(t *testing.T) {
 
 // The manager is lost at every step, and so is the one after it, as soon as it has begun.
 func TestARebalanceIsResumedWhereverTheManagerIsLost(t *testing.T) {
+	race.Slow(t)
 	everyPoint(t, func(t *testing.T, fc *fakeCluster, at int) {
 		fc.resumes = true
 		_, ended := reaches(t, fc.start(), fc.hangAt(at))

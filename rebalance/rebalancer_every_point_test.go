@@ -20,6 +20,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 	"github.com/shearpin/shearpin/test/long"
+	"github.com/shearpin/shearpin/test/race"
 	"github.com/shearpin/shearpin/test/seeds"
 )
 
@@ -58,6 +59,7 @@ func everyPoint(t *testing.T, interrupt func(t *testing.T, fc *fakeCluster, at i
 }
 
 func TestARebalanceThatFailsAtAnyPoint(t *testing.T) {
+	race.Never(t)
 	failed := 0
 	everyPoint(t, func(t *testing.T, fc *fakeCluster, at int) {
 		fc.world.setGate(func(_ context.Context, op fakeOp) error {
@@ -82,6 +84,7 @@ func TestARebalanceThatFailsAtAnyPoint(t *testing.T) {
 // An operation that is never answered ends in a failure that says what was waited for,
 // and is fenced.
 func TestARebalanceThatHangsAtAnyPoint(t *testing.T) {
+	race.Never(t)
 	everyPoint(t, func(t *testing.T, fc *fakeCluster, at int) {
 		fc.world.setGate(func(ctx context.Context, op fakeOp) error {
 			if op.Number != at {
@@ -102,6 +105,7 @@ func TestARebalanceThatHangsAtAnyPoint(t *testing.T) {
 }
 
 func TestARebalanceThatIsStoppedAtAnyPoint(t *testing.T) {
+	race.Never(t)
 	everyPoint(t, func(t *testing.T, fc *fakeCluster, at int) {
 		stopAt(t, fc, at, func(ctx context.Context) error { return after(ctx, time.Millisecond) })
 	})
@@ -109,6 +113,7 @@ func TestARebalanceThatIsStoppedAtAnyPoint(t *testing.T) {
 
 // A rebalance that hangs, for example in a takeover, also stops in time.
 func TestARebalanceThatHangsIsStoppedAtAnyPoint(t *testing.T) {
+	race.Never(t)
 	everyPoint(t, func(t *testing.T, fc *fakeCluster, at int) {
 		stopAt(t, fc, at, func(ctx context.Context) error {
 			<-ctx.Done()
@@ -173,6 +178,7 @@ func reaches(t *testing.T, run *Run, reached <-chan struct{}) (did bool, ended <
 
 // The manager dies and another one takes over its store.
 func TestAManagerThatDiesAtAnyPoint(t *testing.T) {
+	race.Never(t)
 	everyPoint(t, func(t *testing.T, fc *fakeCluster, at int) {
 		reached := fc.hangAt(at)
 		_, ended := reaches(t, fc.start(), reached)
@@ -188,6 +194,7 @@ func TestAManagerThatDiesAtAnyPoint(t *testing.T) {
 // waiters get the error, unless the process was not needed.
 func TestAProcessThatDiesAtAnyPoint(t *testing.T) {
 	long.Only(t)
+	race.Never(t)
 	t.Parallel()
 	for _, name := range []string{orchestrator.Name, "members", "agent/orders/n1"} {
 		t.Run(name, func(t *testing.T) {
@@ -220,6 +227,7 @@ func TestAProcessThatDiesAtAnyPoint(t *testing.T) {
 // A replication's crash ends the rebalance as soon as it is published, whatever the
 // moves are doing.
 func TestAReplicationThatCrashesAtAnyPoint(t *testing.T) {
+	race.Never(t)
 	failed := 0
 	everyPoint(t, func(t *testing.T, fc *fakeCluster, at int) {
 		crash := dcp.ReplicationCrashed{

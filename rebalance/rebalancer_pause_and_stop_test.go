@@ -17,6 +17,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/rebalancer"
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/test/long"
+	"github.com/shearpin/shearpin/test/race"
 )
 
 // slowDown makes opening a stream and creating a bucket take a second, so that a test can act
@@ -155,6 +156,7 @@ func TestACrashEndsAPausedRebalance(t *testing.T) {
 
 // A rebalance that is paused at any of its operations, and resumed later, completes normally.
 func TestARebalanceThatIsPausedAtAnyPoint(t *testing.T) {
+	race.Never(t)
 	pauses := 0
 	everyPoint(t, func(t *testing.T, fc *fakeCluster, at int) {
 		run := (*Run)(fc.cluster.control.NewRun())
@@ -249,6 +251,7 @@ func (s *gatedStore) List(ctx context.Context, prefix string) ([]store.Entry, er
 // kind hangs.
 func TestStopAtEverySuspensionPoint(t *testing.T) {
 	long.Only(t)
+	race.Never(t)
 	seen := map[string]int{}
 	synctest.Test(t, func(t *testing.T) {
 		fc := newGated(t)

@@ -13,6 +13,7 @@ import (
 	"github.com/shearpin/shearpin/dcp/kvnode"
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/test/long"
+	"github.com/shearpin/shearpin/test/race"
 )
 
 func TestOpenNeedsABucketAndItsFeatures(t *testing.T) {
@@ -412,6 +413,7 @@ func TestAProducerStopsWhenTheFlowControlBufferIsFull(t *testing.T) {
 // acknowledged, except for less than a fifth of the buffer, which follows after five seconds.
 func TestEveryByteIsAcknowledged(t *testing.T) {
 	long.Only(t)
+	race.Slow(t)
 	t.Parallel() // it waits for a timer
 	vbs := []uint16{1, 2, 3, 4}
 	p := pairOf(t, vbs...)

@@ -54,7 +54,7 @@ var layers = [][]string{
 const testKit = "rebalance/rebalancetest"
 
 // testHelpers are the packages under test that any test may import, besides those in test/support.
-var testHelpers = []string{"test/engine/daemon", "test/long", "test/memnet", "test/needs", "test/seeds"}
+var testHelpers = []string{"test/engine/daemon", "test/long", "test/memnet", "test/needs", "test/race", "test/seeds"}
 
 // layer returns the position of a package in layers, or -1.
 func layer(dir string) int {

@@ -20,12 +20,14 @@ import (
 	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/rebalance/kvclient"
 	"github.com/shearpin/shearpin/rebalance/store"
+	"github.com/shearpin/shearpin/test/race"
 	"github.com/shearpin/shearpin/test/support/testbed"
 )
 
 // Today's manager is lost once it has recorded a failover, or has completed a run's first move. A
 // manager of the other release then has to finish the work.
 func TestNeighbouringReleasesTakeOverAnyHealing(t *testing.T) {
+	race.Slow(t)
 	t.Parallel()
 	for kind, who := range map[string]string{
 		"automatic": "", "rebuild": "automatic failover", "return": "automatic add-back", "failback": "automatic failback",

@@ -28,6 +28,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/kvclient"
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/test/long"
+	"github.com/shearpin/shearpin/test/race"
 	"github.com/shearpin/shearpin/test/seeds"
 )
 
@@ -194,6 +195,7 @@ func (b *bug) play(t *testing.T, e *testEnv) {
 // carries on with all its data.
 func TestAPanicAtAnyPointIsSurvived(t *testing.T) {
 	long.Only(t)
+	race.Never(t)
 	total := 0
 	for _, agents := range []bool{false, true} {
 		survey := &bug{seen: map[site]bool{}}

@@ -17,6 +17,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/store"
+	"github.com/shearpin/shearpin/test/race"
 )
 
 // selfHealing waits long enough for Reconcile to fail an unwanted node over first.
@@ -41,6 +42,7 @@ func withAndWithoutAutoFailover(t *testing.T, test func(*testing.T, *loop)) {
 }
 
 func TestOutageEndsAlthoughAReplacementIsLate(t *testing.T) {
+	race.Slow(t)
 	withAndWithoutAutoFailover(t, func(_ *testing.T, l *loop) {
 		l.kill["c"]()
 		l.want("a", "b", "d")
@@ -53,6 +55,7 @@ func TestOutageEndsAlthoughAReplacementIsLate(t *testing.T) {
 }
 
 func TestOutageEndsWithTheReplacementsThatHaveCome(t *testing.T) {
+	race.Slow(t)
 	withLoop(t, func(_ *testing.T, l *loop) {
 		l.want("a", "b")
 		l.until("convergence", l.hasConverged)
@@ -65,6 +68,7 @@ func TestOutageEndsWithTheReplacementsThatHaveCome(t *testing.T) {
 }
 
 func TestOutageEndsAlthoughAWantedNodeNeverStarts(t *testing.T) {
+	race.Slow(t)
 	withLoop(t, func(t *testing.T, l *loop) {
 		require.NoError(t, l.manager.SetAutoFailover(l.ctx, selfHealing))
 		l.want("a", "b", "c", "d")
@@ -77,6 +81,7 @@ func TestOutageEndsAlthoughAWantedNodeNeverStarts(t *testing.T) {
 }
 
 func TestOutageEndsWhenANodeReturnsAtANewAddressDuringTheRebuild(t *testing.T) {
+	race.Slow(t)
 	withAndWithoutAutoFailover(t, func(t *testing.T, l *loop) {
 		require.NoError(t, l.manager.SetThrottle(l.ctx, rebalance.Throttle{MovesPerNode: 1, BytesPerSecond: 1000}))
 		l.kill["c"]()
@@ -106,6 +111,7 @@ func TestOutageEndsWhenANodeReturnsAtANewAddressDuringTheRebuild(t *testing.T) {
 }
 
 func TestOutageEndsWhenANodeReturnsAtANewAddressDuringMaintenance(t *testing.T) {
+	race.Slow(t)
 	withLoop(t, func(t *testing.T, l *loop) {
 		_, err := l.manager.StartMaintenance(l.ctx, time.Hour, "new racks")
 		require.NoError(t, err)
@@ -122,6 +128,7 @@ func TestOutageEndsWhenANodeReturnsAtANewAddressDuringMaintenance(t *testing.T) 
 }
 
 func TestOutageFromTooFewWantedNodesNeedsConsent(t *testing.T) {
+	race.Slow(t)
 	withLoop(t, func(t *testing.T, l *loop) {
 		l.want("a")
 		l.keepCalling(5)
@@ -301,6 +308,7 @@ func TestNodeNamesDoNotClaimAnotherClustersStore(t *testing.T) {
 }
 
 func TestOutageEndsWhenAllAddressesOfAnUnnamedClusterHaveChanged(t *testing.T) {
+	race.Slow(t)
 	withLoop(t, func(t *testing.T, l *loop) {
 		l.keepCalling(3)
 		for _, name := range l.wanted {

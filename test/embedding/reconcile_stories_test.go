@@ -20,6 +20,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/test/long"
+	"github.com/shearpin/shearpin/test/race"
 	"github.com/shearpin/shearpin/test/seeds"
 )
 
@@ -29,6 +30,7 @@ var stories = flag.Uint64("stories", 8, "the number of random stories for Reconc
 // seeds have agents, and every other one of those has automatic failover.
 func TestRandomStoriesConverge(t *testing.T) {
 	long.Only(t)
+	race.Slow(t)
 	for i := range *stories {
 		seed := seeds.First() + i
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {

@@ -15,6 +15,7 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/test/long"
+	"github.com/shearpin/shearpin/test/race"
 	"github.com/shearpin/shearpin/test/support/clustertest"
 )
 
@@ -122,6 +123,7 @@ func TestAddingBackWaitsForTheWarmUp(t *testing.T) {
 
 func TestANodeThatIsAddedBackCatchesUp(t *testing.T) {
 	long.Only(t)
+	race.Slow(t)
 	w := clustertest.NewOnDisk(t, 2, rebalance.BucketConfig{Name: "orders", VBuckets: 8, Replicas: 1})
 	w.Write(40, "first ")
 	w.Janitor()

@@ -21,6 +21,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/kvclient"
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/test/long"
+	"github.com/shearpin/shearpin/test/race"
 	"github.com/shearpin/shearpin/test/support/clustertest"
 )
 
@@ -201,6 +202,7 @@ var lastWrite = flag.Int64("last-write", 0, "lose the manager after each number 
 
 func TestBucketsHealWhereverTheManagerIsLost(t *testing.T) {
 	long.Only(t)
+	race.Slow(t)
 	budgets := []int64{2, 7}
 	for writes := range *lastWrite {
 		budgets = append(budgets, writes)

@@ -16,6 +16,7 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/rebalance/store"
+	"github.com/shearpin/shearpin/test/race"
 	"github.com/shearpin/shearpin/test/support/clustertest"
 )
 
@@ -223,6 +224,7 @@ func TestTheMapListsTheCapabilitiesOfEmbeddedNodes(t *testing.T) {
 
 // Every NOT_MY_VBUCKET carries the whole map, and so do refused streams.
 func TestTheMapMayBeLargerThan64KiB(t *testing.T) {
+	race.Slow(t)
 	clustertest.InVirtualTime(t, func(t *testing.T) {
 		w := clustertest.New(t, 3, 2, rebalance.BucketConfig{Name: "orders", VBuckets: 12000, Replicas: 1})
 		text, err := w.Client("n1").ClusterConfig(w.Ctx)

@@ -12,6 +12,7 @@ import (
 
 	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/test/long"
+	"github.com/shearpin/shearpin/test/race"
 	"github.com/shearpin/shearpin/test/support/clustertest"
 )
 
@@ -105,6 +106,7 @@ func TestProgressNeverFallsAndEndsWithTheRun(t *testing.T) {
 // bucket, and the next rebalance completes.
 func TestARebalanceThatIsStoppedAtAnyPointCanBeRepeated(t *testing.T) {
 	long.Only(t)
+	race.Never(t)
 	t.Parallel()
 	for _, moves := range []int{0, 1, 3} {
 		t.Run(fmt.Sprint(moves), func(t *testing.T) {

@@ -10,11 +10,13 @@ import (
 	"github.com/shearpin/shearpin/actors/actortest"
 	"github.com/shearpin/shearpin/dcp/kvnode"
 	"github.com/shearpin/shearpin/test/long"
+	"github.com/shearpin/shearpin/test/race"
 )
 
 // A restarted active has diverged, and is saved, deleted and rebuilt. Its disk stalls at some point
 // of that repair, so a second crash brings the old copy back, in whichever state its file has.
 func TestASecondCrashAtAnyPointOfARepairNeedsNoOperator(t *testing.T) {
+	race.Never(t)
 	// With outdated files, the old copy is on the same branch as its replica, so only the seqno at
 	// its first start shows that they have diverged.
 	starts := map[string]func(*cluster) string{"a crash": (*cluster).crashBehind, "outdated files": (*cluster).stopWithOutdatedFiles}

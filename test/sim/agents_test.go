@@ -15,6 +15,7 @@ import (
 
 	"github.com/shearpin/shearpin/actors/actortest"
 	"github.com/shearpin/shearpin/rebalance"
+	"github.com/shearpin/shearpin/test/race"
 	"github.com/shearpin/shearpin/test/seeds"
 )
 
@@ -71,6 +72,7 @@ func (n *simNode) member() rebalance.Node {
 }
 
 func TestSimulationsWithAgents(t *testing.T) {
+	race.Slow(t)
 	t.Parallel()
 	if *only != 0 {
 		simulate(t, *only, true)

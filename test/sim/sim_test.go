@@ -20,6 +20,7 @@ import (
 	"github.com/shearpin/shearpin/dcp/kvnode/fault"
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance"
+	"github.com/shearpin/shearpin/test/race"
 	"github.com/shearpin/shearpin/test/seeds"
 )
 
@@ -29,6 +30,7 @@ var (
 )
 
 func TestSimulations(t *testing.T) {
+	race.Slow(t)
 	t.Parallel()
 	if *only != 0 {
 		simulate(t, *only, false)

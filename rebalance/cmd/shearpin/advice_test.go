@@ -26,6 +26,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 	"github.com/shearpin/shearpin/test/long"
+	"github.com/shearpin/shearpin/test/race"
 	"github.com/shearpin/shearpin/test/support/clustertest"
 	"github.com/shearpin/shearpin/test/support/testbed"
 )
@@ -847,6 +848,7 @@ var stories = map[string]func(t *testing.T){
 
 func TestAdviceHelps(t *testing.T) {
 	long.Only(t)
+	race.Slow(t)
 	t.Parallel()
 	for name, story := range stories {
 		if !long.Runs(name, "a node is down") {

@@ -21,6 +21,7 @@ import (
 
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/demo"
 	"github.com/shearpin/shearpin/test/long"
+	"github.com/shearpin/shearpin/test/race"
 )
 
 func TestMain(m *testing.M) {
@@ -54,6 +55,7 @@ const fakeMachines = "internal/layout/deploy/testdata/machines"
 
 // The scripts run the program itself, as people and other programs do.
 func TestScripts(t *testing.T) { //nolint:tparallel // the scripts must not compete with the other tests
+	race.Slow(t)
 	files, err := filepath.Glob("testdata/script/*.txtar")
 	require.NoError(t, err)
 	for _, file := range long.Choose([]string{"testdata/script/start.txtar"}, files) {

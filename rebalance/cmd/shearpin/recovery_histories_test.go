@@ -16,6 +16,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 	"github.com/shearpin/shearpin/test/long"
+	"github.com/shearpin/shearpin/test/race"
 	"github.com/shearpin/shearpin/test/seeds"
 )
 
@@ -26,6 +27,7 @@ var histories = flag.Int("histories", 4, "how many random histories TestRecovery
 // model, which only allows for the differences that a command has announced.
 func TestRecoveryFromRandomHistories(t *testing.T) {
 	long.Only(t)
+	race.Slow(t)
 	t.Parallel()
 	for i := range uint64(*histories) {
 		seed := seeds.First() + i

@@ -19,6 +19,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/workload"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 	"github.com/shearpin/shearpin/test/long"
+	"github.com/shearpin/shearpin/test/race"
 )
 
 // needHosts are the runbooks that use shearpin machines, packages or etcd. Only
@@ -229,6 +230,7 @@ func readRunbooks(t *testing.T) []runbook {
 // document is lost.
 func TestRunbooks(t *testing.T) {
 	long.Only(t)
+	race.Slow(t)
 	t.Parallel()
 	known := make(map[string]bool)
 	for _, book := range readRunbooks(t) {

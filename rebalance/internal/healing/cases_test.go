@@ -25,12 +25,14 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 	"github.com/shearpin/shearpin/test/long"
+	"github.com/shearpin/shearpin/test/race"
 )
 
 // The files in testdata have a cluster, a script of what happens to it, and all decisions with
 // their times. The pure parts are real. The nodes' answers to a check come from the script;
 // test/sim/faults has the same with engines.
 func TestCases(t *testing.T) {
+	race.Never(t)
 	datadriven.Walk(t, "testdata", func(t *testing.T, path string) {
 		if filepath.Ext(path) == ".txt" { // for TestDecisions
 			return

@@ -13,10 +13,12 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 	"github.com/shearpin/shearpin/test/long"
+	"github.com/shearpin/shearpin/test/race"
 	"github.com/shearpin/shearpin/test/seeds"
 )
 
 func TestFillOnlyAddsReplicas(t *testing.T) {
+	race.Never(t)
 	rng := seeds.Rand()
 	for range long.Choose(5, 100) {
 		var members []cluster.Node

@@ -12,9 +12,11 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 	"github.com/shearpin/shearpin/test/long"
+	"github.com/shearpin/shearpin/test/race"
 )
 
 func TestNothingIsBuiltFromScratchHoweverFarTheRebuildHasGot(t *testing.T) {
+	race.Never(t)
 	for seed := range long.Choose[uint64](10, 100) {
 		rng := rand.New(rand.NewPCG(seed, 0))
 		groups := 1 + rng.IntN(3)

@@ -18,6 +18,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 	"github.com/shearpin/shearpin/test/long"
+	"github.com/shearpin/shearpin/test/race"
 	"github.com/shearpin/shearpin/test/seeds"
 )
 
@@ -180,6 +181,7 @@ func janitorCases(number int) iter.Seq[int] {
 }
 
 func TestJanitorDecisionExhaustively(t *testing.T) {
+	race.Never(t)
 	t.Parallel()
 	checkDecisions(t, modelCopies(), modelCopies(), modelCopies())
 }
@@ -237,6 +239,7 @@ func TestNoDecisionLosesDurableWritesForAnExcludedCopy(t *testing.T) {
 // of them, in the end exactly one copy is active, no acknowledged write is lost, the chain is as
 // long as before, and another run changes nothing.
 func TestHistory_22_TheJanitorRepairsEveryInterruptedMove(t *testing.T) {
+	race.Never(t)
 	t.Parallel()
 	var candidates []modelCopy
 	for i, c := range modelCopies() {
@@ -523,6 +526,7 @@ func (m *janitorModel) act(a Action) {
 
 // The members of both chains must have answered. If none of them is active, all servers must have.
 func TestJanitorDecisionWaits(t *testing.T) {
+	race.Never(t)
 	states := []mcbp.VBucketState{mcbp.VBucketMissing, mcbp.VBucketActive, mcbp.VBucketReplica, mcbp.VBucketPending, mcbp.VBucketDead}
 	for _, chain := range chainsOf(modelNodes[:3], 2) {
 		for _, fast := range append(chainsOf(modelNodes[:3], 2), nil) {
@@ -572,6 +576,7 @@ func (m *janitorModel) checkSilence(t *testing.T, members []string, mask int) {
 
 // A node that was failed over counts as gone, whether it answers or not.
 func TestJanitorDecisionWithoutAFailedOverNode(t *testing.T) {
+	race.Never(t)
 	states := []mcbp.VBucketState{mcbp.VBucketMissing, mcbp.VBucketActive, mcbp.VBucketReplica, mcbp.VBucketPending, mcbp.VBucketDead}
 	nodes := modelNodes[:3]
 	for _, chain := range chainsOf(nodes, 2) {

@@ -11,12 +11,14 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 	"github.com/shearpin/shearpin/test/long"
+	"github.com/shearpin/shearpin/test/race"
 )
 
 // Every state of two survivors is tried, for every chain that the node is in: nothing that a
 // survivor has may be lost, nobody may become a second active, and nothing is deleted.
 func TestFailoverDecisionExhaustively(t *testing.T) {
 	long.Only(t)
+	race.Never(t)
 	t.Parallel()
 	candidates := append(modelCopies(), damagedCopies()...)
 	decided := map[string]int{}

@@ -22,6 +22,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 	"github.com/shearpin/shearpin/test/long"
+	"github.com/shearpin/shearpin/test/race"
 	"github.com/shearpin/shearpin/test/seeds"
 )
 
@@ -517,6 +518,7 @@ func inVirtualTime(t *testing.T, name string, test func(*testing.T)) {
 }
 
 func TestInSyncRules(t *testing.T) {
+	race.Never(t)
 	t.Parallel()
 	for _, replicas := range []int{1, 2, 3} {
 		inVirtualTime(t, fmt.Sprint(replicas, " replicas"), func(t *testing.T) {
@@ -548,6 +550,7 @@ func TestInSyncRules(t *testing.T) {
 
 // These sequences are too long for the search, and too rare for a few random walks.
 func TestInSyncRulesInLongSequences(t *testing.T) {
+	race.Never(t)
 	t.Parallel()
 	for name, c := range map[string]struct {
 		replicas int

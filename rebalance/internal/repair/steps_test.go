@@ -13,6 +13,7 @@ import (
 
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/test/long"
+	"github.com/shearpin/shearpin/test/race"
 	"github.com/shearpin/shearpin/test/seeds"
 )
 
@@ -580,6 +581,7 @@ func inEachScene(t *testing.T, explore func(t *testing.T, x *explorer)) {
 //
 //	go test -tags long ./test/mistakes -mistakes 99
 func TestBetweenAnyTwoSteps(t *testing.T) {
+	race.Never(t)
 	inEachScene(t, func(t *testing.T, x *explorer) {
 		first := x.firstState(t, budget{
 			faults: max(uint8(*mostFaults), x.scenario.faults) - x.scenario.faults,

@@ -14,6 +14,7 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/test/needs"
+	"github.com/shearpin/shearpin/test/race"
 )
 
 const (
@@ -22,6 +23,7 @@ const (
 )
 
 func TestHandoversAndRebalancesSurviveAFaultWhileManyMovesWait(t *testing.T) {
+	race.Slow(t)
 	needs.That(t, *program == "", "embedded nodes, whose disks can be stalled")
 	t.Parallel()
 	for _, run := range []string{"announce n1", "start-rebalance n1"} {
@@ -82,6 +84,7 @@ func interruptWaitingMoves(t *testing.T, run, fault string, afterBarrier bool) {
 // Two replicas keep the majority, so no write waits for the node that leaves. But one that only its
 // active had to persist may be on no other disk.
 func TestHandoverWaitsUntilTheActivesHaveTheirDurableWritesOnDisk(t *testing.T) {
+	race.Slow(t)
 	withHandovers(t, "orders:replicas=2", func(t *testing.T, w *world) {
 		w.stallWithDurableWrite("n2")
 		w.steps("announce n1, wait 8s")
@@ -103,6 +106,7 @@ func (w *world) stallWithDurableWrite(node string) {
 
 // The node that leaves may have the only disk with these writes.
 func TestHandoverIsRefusedIfAnActiveCannotPersistItsDurableWrites(t *testing.T) {
+	race.Slow(t)
 	t.Parallel()
 	for name, leave := range map[string]func(*world) string{
 		"by the deadline":   func(w *world) string { return w.steps("ask n1 30s, shut-down n1") },
@@ -126,6 +130,7 @@ func TestHandoverIsRefusedIfAnActiveCannotPersistItsDurableWrites(t *testing.T) 
 
 // With two replicas, no other wait concerns a plain write to a vbucket that doesn't move.
 func TestHandoverIsRefusedIfAnotherDiskLacksAPlainWrite(t *testing.T) {
+	race.Slow(t)
 	needs.That(t, *program == "", "embedded nodes, whose disks can be stalled")
 	withHandovers(t, "orders:replicas=2", func(t *testing.T, w *world) {
 		c, all := w.newClient(), w.allVBuckets()
@@ -139,6 +144,7 @@ func TestHandoverIsRefusedIfAnotherDiskLacksAPlainWrite(t *testing.T) {
 }
 
 func TestHandoverIsNotRefusedForTheDiskOfTheNodeThatLeaves(t *testing.T) {
+	race.Slow(t)
 	withHandovers(t, "orders:replicas=2", func(t *testing.T, w *world) {
 		w.stallWithDurableWrite("n1")
 		w.step("ask n1 30s")
@@ -166,6 +172,7 @@ func TestAGracefulFailoverDoesNotWaitForTheDiskOfTheNodeThatLeaves(t *testing.T)
 
 // The wait that the buckets share has ended before the disks began to hang.
 func TestHandoverOfALaterBucketDoesNotMoveOntoAHangingDisk(t *testing.T) {
+	race.Slow(t)
 	needs.That(t, *program == "", "embedded nodes, whose disks can be stalled")
 	withHandovers(t, "a b c:replicas=2:vbuckets=12", func(t *testing.T, w *world) {
 		c := w.newClient()

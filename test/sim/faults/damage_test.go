@@ -20,6 +20,7 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/test/long"
+	"github.com/shearpin/shearpin/test/race"
 	"github.com/shearpin/shearpin/test/support/clustertest"
 )
 
@@ -208,6 +209,7 @@ func (w *world) choose(bucket string, choice rebalance.CopyChoice) {
 
 func TestRandomDamage(t *testing.T) {
 	long.Only(t)
+	race.Slow(t)
 	t.Parallel()
 	tellRandom(t, randomDamage)
 }

@@ -13,6 +13,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/test/long"
 	"github.com/shearpin/shearpin/test/needs"
+	"github.com/shearpin/shearpin/test/race"
 )
 
 // This file judges the rule that a write is only acknowledged if some disk can store it, and that
@@ -122,6 +123,7 @@ func (w *world) mayRefuse(m *machine, bucket string) bool {
 
 func TestRandomDisks(t *testing.T) {
 	long.Only(t)
+	race.Slow(t)
 	needs.That(t, *program == "", "embedded nodes, whose disks can be stalled")
 	t.Parallel()
 	tellRandom(t, randomDisks)

@@ -12,6 +12,7 @@ import (
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance"
+	"github.com/shearpin/shearpin/test/race"
 )
 
 // oldCopiesOn counts a node's copies of the first bucket that have the document "old".
@@ -111,6 +112,7 @@ func TestABucketIsNotErasedWhileAServerIsSilent(t *testing.T) {
 }
 
 func TestAFlushReportsNoLossOnAnEngineThatWasNotRunning(t *testing.T) {
+	race.Slow(t)
 	withFilledBucket(t, func(w *world) {
 		w.tell("stop n3", "wait 10s")
 		change, err := w.manager.FlushBucket(w.t.Context(), firstBucket, rebalance.DiscardDocuments())

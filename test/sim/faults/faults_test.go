@@ -19,6 +19,7 @@ import (
 
 	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/test/long"
+	"github.com/shearpin/shearpin/test/race"
 	"github.com/shearpin/shearpin/test/seeds"
 )
 
@@ -269,6 +270,7 @@ func simulate(t *testing.T, s shape, seed uint64, story []string, counts *counts
 }
 
 func TestStories(t *testing.T) {
+	race.Slow(t)
 	t.Parallel()
 	top := t
 	tell := func(t *testing.T, d *datadriven.TestData) string {
@@ -304,6 +306,7 @@ func TestStories(t *testing.T) {
 type inventor func(*rand.Rand) (s shape, story []string, single bool)
 
 func TestRandomFaults(t *testing.T) {
+	race.Slow(t)
 	t.Parallel()
 	modes := map[*bool]inventor{
 		partitions: randomPartitions, aims: randomAims, surrounded: randomSurroundings, meddles: randomMeddling, unattended: randomOutages,
@@ -319,12 +322,14 @@ func TestRandomFaults(t *testing.T) {
 
 func TestRandomFeatures(t *testing.T) {
 	long.Only(t)
+	race.Slow(t)
 	t.Parallel()
 	tellRandom(t, randomFeatures)
 }
 
 func TestRandomDrivers(t *testing.T) {
 	long.Only(t)
+	race.Slow(t)
 	t.Parallel()
 	tellRandom(t, randomDrivers)
 }

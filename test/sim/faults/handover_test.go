@@ -19,6 +19,7 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/test/race"
 )
 
 // withHandovers runs a test on three nodes that hand over. Afterwards all machines boot, and the
@@ -115,6 +116,7 @@ func (w *world) demandService(level mcbp.DurabilityLevel) (stop func()) {
 }
 
 func TestHandoverMakesARebootInvisible(t *testing.T) {
+	race.Slow(t)
 	t.Parallel()
 	for buckets, level := range map[string]mcbp.DurabilityLevel{
 		"orders carts:ephemeral": 0, "orders:replicas=2 bills:replicas=2:min_durability=majority": mcbp.DurabilityMajority,
@@ -144,6 +146,7 @@ func TestHandoverMakesARebootInvisible(t *testing.T) {
 }
 
 func TestHandoverLengthensNoDelay(t *testing.T) {
+	race.Slow(t)
 	withHandovers(t, "orders", func(t *testing.T, w *world) {
 		for range 3 {
 			require.Empty(t, w.shutDown("n1"))
@@ -158,6 +161,7 @@ func TestHandoverLengthensNoDelay(t *testing.T) {
 }
 
 func TestHandoverOfAMachineThatStaysOffEndsInARebuild(t *testing.T) {
+	race.Slow(t)
 	withHandovers(t, "orders", func(t *testing.T, w *world) {
 		require.Empty(t, w.shutDown("n1"))
 		w.steps("stop-manager, start-manager, wait 100s")
@@ -171,6 +175,7 @@ func TestHandoverOfAMachineThatStaysOffEndsInARebuild(t *testing.T) {
 }
 
 func TestHandoverSkipsBucketsThatNeedTheNode(t *testing.T) {
+	race.Slow(t)
 	withHandovers(t, "orders logs:replicas=0 bills:min_durability=majority", func(t *testing.T, w *world) {
 		before := w.chains()
 		assert.Regexp(t, `n1 stays in bucket "bills": too few copies .*; and in bucket "logs": no other node has a copy`, w.shutDown("n1"))
@@ -183,6 +188,7 @@ func TestHandoverSkipsBucketsThatNeedTheNode(t *testing.T) {
 }
 
 func TestHandoverIsDeclined(t *testing.T) {
+	race.Slow(t)
 	t.Parallel()
 	for _, c := range []struct{ before, reason, after string }{
 		{"auto hand_over=false", "handovers are off", "wait 1ms"},
@@ -210,6 +216,7 @@ func TestHandoverIsDeclined(t *testing.T) {
 }
 
 func TestHandoverWithoutAStopExpires(t *testing.T) {
+	race.Slow(t)
 	withHandovers(t, "orders", func(t *testing.T, w *world) {
 		w.step("want n0 n1 n2")
 		require.NoError(t, w.manager.SetThrottle(t.Context(), rebalance.Throttle{MovesPerNode: 1}))
@@ -225,6 +232,7 @@ func TestHandoverWithoutAStopExpires(t *testing.T) {
 }
 
 func TestHandoverOfAFailedOverNodeIsNotNeeded(t *testing.T) {
+	race.Slow(t)
 	withHandovers(t, "orders", func(t *testing.T, w *world) {
 		assert.Empty(t, w.steps("shearpin failover n1, shut-down n1"))
 		w.steps("boot n1, wait 3s")
@@ -237,6 +245,7 @@ func TestHandoverOfAFailedOverNodeIsNotNeeded(t *testing.T) {
 const manyBuckets = "a b c d"
 
 func TestHandoverKeepsTheBucketsThatMetItsDeadline(t *testing.T) {
+	race.Slow(t)
 	withHandovers(t, manyBuckets, func(t *testing.T, w *world) {
 		assert.Contains(t, w.steps("latency 60ms, announce n1 15s, shut-down n1"), "the moves have ended with")
 		assert.NotContains(t, w.chains()["a"].Nodes(), "n1")
@@ -245,6 +254,7 @@ func TestHandoverKeepsTheBucketsThatMetItsDeadline(t *testing.T) {
 }
 
 func TestHandoverIsInterrupted(t *testing.T) {
+	race.Slow(t)
 	t.Parallel()
 	for name, interrupt := range map[string]func(*testing.T, *world){
 		"all machines stop without time to wait": func(t *testing.T, w *world) {
@@ -280,6 +290,7 @@ func TestHandoverIsInterrupted(t *testing.T) {
 }
 
 func TestHandoverWaitsForTheReturnOfThePreviousMachine(t *testing.T) {
+	race.Slow(t)
 	withHandovers(t, "orders stock", func(t *testing.T, w *world) {
 		defer w.demandService(0)()
 		require.Empty(t, w.shutDown("n0"))
@@ -290,6 +301,7 @@ func TestHandoverWaitsForTheReturnOfThePreviousMachine(t *testing.T) {
 
 // No poll records where the actives have gone before all engines stop.
 func TestHandoverWhoseManagerDiesRaisesNoFalseAlarm(t *testing.T) {
+	race.Slow(t)
 	t.Parallel()
 	const together, inTurn = "shut-down n0 n1 n2", "shut-down n0 n1 n2, boot n2, start-manager, wait 8s"
 	for name, c := range map[string]struct{ buckets, before, after string }{
@@ -308,6 +320,7 @@ func TestHandoverWhoseManagerDiesRaisesNoFalseAlarm(t *testing.T) {
 }
 
 func TestHandoverWhoseManagerDiesHidesNoLoss(t *testing.T) {
+	race.Slow(t)
 	withHandovers(t, "orders", func(t *testing.T, w *world) {
 		w.steps("announce n0, aim chain 1 halt-manager, spring, stop-manager, kill n0, kill n1, kill n2, shut-down n0")
 		w.steps("boot n0 n1 n2, start-manager, wait 5s")
@@ -318,6 +331,7 @@ func TestHandoverWhoseManagerDiesHidesNoLoss(t *testing.T) {
 }
 
 func TestHandoverWaitsForThePreviousMachineToBoot(t *testing.T) {
+	race.Slow(t)
 	withHandovers(t, "orders", func(t *testing.T, w *world) {
 		defer w.demandService(0)()
 		require.Empty(t, w.steps("shut-down n0, announce n1, wait 25s, boot n0, shut-down n1"))
@@ -327,6 +341,7 @@ func TestHandoverWaitsForThePreviousMachineToBoot(t *testing.T) {
 
 // n0 can't return while n1 is down, so it must not stand in the way of n1's failover.
 func TestHandoverUsesUpNoFailoverOnceTheMachineIsBack(t *testing.T) {
+	race.Slow(t)
 	withHandovers(t, "orders:replicas=2", func(t *testing.T, w *world) {
 		w.steps("shut-down n0, shut-down n1, boot n0")
 		require.True(t, within(150*time.Second, func() bool { return slices.Equal(w.failedOverNodes(), []string{"n1"}) }))
@@ -336,6 +351,7 @@ func TestHandoverUsesUpNoFailoverOnceTheMachineIsBack(t *testing.T) {
 }
 
 func TestHandoverTakesLaggingBucketsLast(t *testing.T) {
+	race.Slow(t)
 	withHandovers(t, "a b", func(t *testing.T, w *world) {
 		defer w.startWriters()()
 		lags := w.addRule(fault.Rule{
@@ -351,6 +367,7 @@ func TestHandoverTakesLaggingBucketsLast(t *testing.T) {
 }
 
 func TestHandoverDoesNotPostponeTheRebuildAfterACrash(t *testing.T) {
+	race.Slow(t)
 	withHandovers(t, "orders:replicas=2", func(t *testing.T, w *world) {
 		w.steps("auto max_nodes=2 rebuild_after_s=40, kill n0, wait 12s")
 		due := w.status().AutoFailover.Rebuild.At
@@ -361,6 +378,7 @@ func TestHandoverDoesNotPostponeTheRebuildAfterACrash(t *testing.T) {
 
 // Until a repair has finished the takeover, the map suggests that nothing has moved.
 func TestHandoverWhoseMachineDiesInATakeoverEndsInAFailback(t *testing.T) {
+	race.Slow(t)
 	withHandovers(t, "orders", func(t *testing.T, w *world) {
 		w.steps("announce n1, aim state 1 halt-manager, spring, stop-manager, wait 1s, kill n1, kill-agent n1, shut-down n1")
 		w.steps("latency 60ms, start-manager, wait 10s, boot n1, wait 10s")

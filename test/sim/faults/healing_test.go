@@ -19,6 +19,7 @@ import (
 
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance"
+	"github.com/shearpin/shearpin/test/race"
 	"github.com/shearpin/shearpin/test/seeds"
 )
 
@@ -37,6 +38,7 @@ const (
 // The cluster is left alone with random faults. The only operator is a script that adds nodes back
 // once the replicas have been rebuilt.
 func TestTheClusterHealsItself(t *testing.T) {
+	race.Slow(t)
 	t.Parallel()
 	all := &tally{of: map[string]int{lostDurable: 0, twoActives: 0, healthyFailed: 0}}
 	var events counts

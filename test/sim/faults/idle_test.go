@@ -13,6 +13,7 @@ import (
 	"github.com/shearpin/shearpin/dcp/kvnode/fault"
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/test/long"
+	"github.com/shearpin/shearpin/test/race"
 )
 
 // In these stories clients only write when a step says so. Steady writes would hide the cases: they
@@ -134,6 +135,7 @@ func TestEphemeralActiveCrashesDuringRebalanceWithWriteInFlight(t *testing.T) {
 }
 
 func TestAnEngineRestartsOnAFullDisk(t *testing.T) {
+	race.Slow(t)
 	t.Parallel()
 	const (
 		prepare  = "small-disk n1, idle 5s, write, idle 6s\n"
@@ -166,6 +168,7 @@ func TestAnEngineRestartsOnAFullDisk(t *testing.T) {
 }
 
 func TestCleanStopsRaiseNoAlarm(t *testing.T) {
+	race.Slow(t)
 	t.Parallel()
 	const (
 		halt   = "stop-manager, halt n0, halt n1, halt n2\n"

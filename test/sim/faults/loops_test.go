@@ -16,6 +16,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/test/long"
 	"github.com/shearpin/shearpin/test/needs"
+	"github.com/shearpin/shearpin/test/race"
 )
 
 // This file has two faults of an engine that answers most of the time: it crashes soon after each
@@ -196,6 +197,7 @@ func (w *world) hasCopies(node string) bool {
 
 func TestRandomLoops(t *testing.T) {
 	long.Only(t)
+	race.Slow(t)
 	t.Parallel()
 	tellRandom(t, randomLoops)
 }

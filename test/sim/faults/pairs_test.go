@@ -17,6 +17,7 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/test/needs"
+	"github.com/shearpin/shearpin/test/race"
 	"github.com/shearpin/shearpin/test/seeds"
 )
 
@@ -75,6 +76,7 @@ func checkNeverWorse(t *testing.T, s shape, seed uint64, story string) {
 }
 
 func TestHandoverIsNeverWorse(t *testing.T) {
+	race.Slow(t)
 	t.Parallel()
 	for name, c := range map[string]struct{ bucket, story string }{
 		"another node crashes":        {"orders", "shut-down n1, wait 2s, kill n2, start n2, wait 6s"},
@@ -91,6 +93,7 @@ func TestHandoverIsNeverWorse(t *testing.T) {
 }
 
 func TestRandomPairs(t *testing.T) {
+	race.Slow(t)
 	t.Parallel()
 	for i := range uint64(*sims) {
 		seed := seeds.First() + i
@@ -150,6 +153,7 @@ func withSecondFault(t *testing.T, test func(*testing.T, *world)) {
 }
 
 func TestHandoverLeavesOldCopiesToTheOperatorWhileNewerOnesAreSilent(t *testing.T) {
+	race.Slow(t)
 	withSecondFault(t, func(t *testing.T, w *world) {
 		w.steps("kill n2, boot n1, wait 20s")
 		assert.Contains(t, w.status().AutoFailover.Decision.Reason, "would fall back to the copies on n1")
@@ -162,6 +166,7 @@ func TestHandoverLeavesOldCopiesToTheOperatorWhileNewerOnesAreSilent(t *testing.
 }
 
 func TestHandoverDiscardsNoCopyWithWritesThatOthersHaveLost(t *testing.T) {
+	race.Slow(t)
 	withSecondFault(t, func(t *testing.T, w *world) {
 		w.steps("kill n2, restore n2, start n2, wait 4s")
 		require.NotEmpty(t, w.writeTo("n2"))
@@ -173,6 +178,7 @@ func TestHandoverDiscardsNoCopyWithWritesThatOthersHaveLost(t *testing.T) {
 }
 
 func TestHandoverLetsInheritedWritesCommit(t *testing.T) {
+	race.Slow(t)
 	needs.That(t, *program == "", "embedded nodes, whose disks can be stalled")
 	withHandovers(t, "orders", func(t *testing.T, w *world) {
 		c, all := w.newClient(), w.allVBuckets()
@@ -190,6 +196,7 @@ func TestHandoverLetsInheritedWritesCommit(t *testing.T) {
 }
 
 func TestHandoverKeepsTheReplicasUntilTheActivesHavePersistedAsMuch(t *testing.T) {
+	race.Slow(t)
 	needs.That(t, *program == "", "embedded nodes, whose disks can be stalled")
 	withHandovers(t, "orders:replicas=2", func(t *testing.T, w *world) {
 		w.step("disk-rate -1 n2")

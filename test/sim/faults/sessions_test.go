@@ -19,6 +19,7 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/test/long"
 	"github.com/shearpin/shearpin/test/needs"
+	"github.com/shearpin/shearpin/test/race"
 	"github.com/shearpin/shearpin/test/seeds"
 )
 
@@ -163,6 +164,7 @@ func withFailingReads(rng *rand.Rand, s shape, story []string) (longer []string)
 // After one crash, every vbucket serves again without a command, and with all durable writes.
 func TestOneCrashCostsNothing(t *testing.T) {
 	long.Only(t)
+	race.Slow(t)
 	t.Parallel()
 	for i := range uint64(max(4, *sims)) {
 		seed := seeds.First() + i

@@ -14,6 +14,7 @@ import (
 
 	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/test/long"
+	"github.com/shearpin/shearpin/test/race"
 )
 
 // stopCleanly carries out the steps of clean stops.
@@ -98,6 +99,7 @@ func (w *world) shutDown(names ...string) string {
 
 func TestRandomStops(t *testing.T) {
 	long.Only(t)
+	race.Slow(t)
 	t.Parallel()
 	tellRandom(t, randomStops)
 }

@@ -16,6 +16,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/test/long"
+	"github.com/shearpin/shearpin/test/race"
 )
 
 // In these stories the manager's store is lost, and an older one takes its place. Clients keep
@@ -144,6 +145,7 @@ func (w *world) heed() (reaction string) {
 
 func TestRandomOlderStores(t *testing.T) {
 	long.Only(t)
+	race.Slow(t)
 	t.Parallel()
 	tellRandom(t, randomOlderStores)
 }

@@ -14,10 +14,12 @@ import (
 
 	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/test/race"
 )
 
 // The only manager goes down with n0, and the second machine takes longer than a rebuild waits.
 func TestStopsTakeTurns(t *testing.T) {
+	race.Slow(t)
 	withHandovers(t, "orders", func(t *testing.T, w *world) {
 		w.steps("announce n0 28m, wait 2s, announce n1 29m, announce n2 30m, wait 3s")
 		assert.Subset(t, w.status().Stopping, []string{"n1", "n2"})
@@ -45,6 +47,7 @@ func TestStopsWaitForTheNodeOfARollingRestart(t *testing.T) {
 }
 
 func TestStopsOfAllMachinesEndByTheirDeadlines(t *testing.T) {
+	race.Slow(t)
 	withHandovers(t, "orders", func(t *testing.T, w *world) {
 		problems := w.steps("announce n0 20s, announce n1 20s, announce n2 20s, shut-down n0 n1 n2")
 		assert.Equal(t, 2, strings.Count(problems, "other nodes have begun to stop first"), problems)
@@ -53,6 +56,7 @@ func TestStopsOfAllMachinesEndByTheirDeadlines(t *testing.T) {
 }
 
 func TestStopsAreLimitedByCopiesAndNotByFailovers(t *testing.T) {
+	race.Slow(t)
 	withHandovers(t, "orders", func(t *testing.T, w *world) {
 		require.Empty(t, w.steps("kill n0, wait 1s, shut-down n1"), "it waits for the failover and the rebuild")
 		assert.Empty(t, w.unusable())
@@ -60,6 +64,7 @@ func TestStopsAreLimitedByCopiesAndNotByFailovers(t *testing.T) {
 }
 
 func TestStopsEndARebalanceAndTheStatusSaysHowToContinue(t *testing.T) {
+	race.Slow(t)
 	t.Parallel()
 	for step, command := range map[string]string{
 		"paused-removal n0": "shearpin rebalance --remove n0", "paused-removal n1": "shearpin rebalance --remove n1",
@@ -80,6 +85,7 @@ func TestStopsEndARebalanceAndTheStatusSaysHowToContinue(t *testing.T) {
 }
 
 func TestStopsThatAreCalledOffKeepNeitherTurnNorGrace(t *testing.T) {
+	race.Slow(t)
 	withHandovers(t, "orders", func(t *testing.T, w *world) {
 		ctx, cancel := context.WithCancel(t.Context())
 		cancel()
@@ -94,6 +100,7 @@ func TestStopsThatAreCalledOffKeepNeitherTurnNorGrace(t *testing.T) {
 }
 
 func TestStopsOfARemovedNodeOrAClosedAgentEndAtOnce(t *testing.T) {
+	race.Slow(t)
 	withHandovers(t, "orders", func(t *testing.T, w *world) {
 		m, member := w.machines["n2"], w.status().Members[2].Node
 		w.step("shearpin rebalance --remove n2")

@@ -8,11 +8,14 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/assert"
+
+	"github.com/shearpin/shearpin/test/race"
 )
 
 // The manager dies after one of its writes to the store, while it fails over and rebuilds some
 // buckets, or while the node returns to them.
 func TestABucketWaitsThroughTheDeathOfTheManager(t *testing.T) {
+	race.Slow(t)
 	t.Parallel()
 	const death = "aim write %d halt-manager, spring, stop-manager, start-manager"
 	for name, story := range map[string]string{

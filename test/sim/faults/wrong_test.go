@@ -14,6 +14,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 	"github.com/shearpin/shearpin/test/long"
+	"github.com/shearpin/shearpin/test/race"
 )
 
 // This file judges the rule that what is known to be wrong gets no actives: neither an unreadable
@@ -105,6 +106,7 @@ func (w *world) checkWholeAgain() {
 
 func TestRandomWrongCopies(t *testing.T) {
 	long.Only(t)
+	race.Slow(t)
 	t.Parallel()
 	tellRandom(t, func(rng *rand.Rand) (shape, []string, bool) {
 		s := shape{nodes: 3 + rng.IntN(2), replicas: 1, agents: true, verifies: true, declared: []string{firstBucket}}
@@ -117,6 +119,7 @@ func TestRandomWrongCopies(t *testing.T) {
 
 func TestRandomWrongClocks(t *testing.T) {
 	long.Only(t)
+	race.Slow(t)
 	t.Parallel()
 	if *program != "" { // only the clocks of embedded engines can be set
 		return

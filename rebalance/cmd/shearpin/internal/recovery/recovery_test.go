@@ -27,6 +27,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/test/long"
 	"github.com/shearpin/shearpin/test/memnet"
+	"github.com/shearpin/shearpin/test/race"
 )
 
 const vbuckets = 12
@@ -279,6 +280,7 @@ func (s *failingStore) CompareAndSet(ctx context.Context, key string, value []by
 
 func TestARecoveryIsInterruptedAtAnyPointAndRepeated(t *testing.T) {
 	long.Only(t)
+	race.Never(t)
 	for writes, done := int64(0), false; !done; writes++ {
 		synctest.Test(t, func(t *testing.T) {
 			t.Log("writes:", writes)
