@@ -222,7 +222,7 @@ linters:
         linters: [forbidigo]
         text: os\.Exit
       # These subtests are parallel: package clustertest calls t.Parallel for them, which the linter can't see.
-      - path: ^(rebalance/standalone_test\.go|test/(buckets|failovers|managers|nodes|rebalances|restarts)/)
+      - path: ^(rebalance/standalone_test\.go|test/(clusters|restarts)/)
         linters: [tparallel]
         text: subtests should call t.Parallel
       # An exit reason is a signal: kill is told apart by identity, not by what a reason wraps.

@@ -19,7 +19,7 @@ import (
 )
 
 // One node is lost and comes back in several ways, with a large and an empty bucket. The large one
-// takes about 12 s to rebuild at any -disk.rate, such as 500000. test/failovers has the same
+// takes about 12 s to rebuild at any -disk.rate, such as 500000. test/clusters has the same
 // stories on embedded nodes.
 func TestReplicasAreRebuiltWithLeastWork(t *testing.T) {
 	needs.That(t, *engine != "" && *diskRate > 0, "-engine and -disk.rate")

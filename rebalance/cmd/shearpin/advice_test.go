@@ -676,7 +676,7 @@ var stories = map[string]func(t *testing.T){
 		c.awaitOutput("shearpin get carts key", "value")
 		c.requireDocuments()
 
-		// test/managers causes a dispute about the users, and ends it by a change of a user.
+		// test/clusters causes a dispute about the users, and ends it by a change of a user.
 		c.follow((&mirror.DisputeError{Node: "n1"}).Error(), advice.DisputedUsers())
 	},
 	"a node hangs during a flush": func(t *testing.T) {

@@ -364,7 +364,7 @@ func (fc *fakeCluster) heal() {
 	}
 	switch {
 	case d.step == nil:
-	case d.step.kind == diskStep: // test/failovers has the moves
+	case d.step.kind == diskStep: // test/clusters has the moves
 	case d.step.kind == rebuildStep:
 		fc.rebuild(d.step)
 	default:

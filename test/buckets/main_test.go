@@ -1,9 +1,0 @@
-package buckets
-
-import (
-	"testing"
-
-	"github.com/shearpin/shearpin/test/support/clustertest"
-)
-
-func TestMain(m *testing.M) { clustertest.Main(m) }

@@ -1,0 +1,9 @@
+package clusters
+
+import (
+	"testing"
+
+	"github.com/shearpin/shearpin/test/support/clustertest"
+)
+
+func TestMain(m *testing.M) { clustertest.Main(m) }
