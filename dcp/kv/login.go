@@ -242,7 +242,7 @@ func newScramConversation(m Mechanism, who Credentials) (c *scramConversation, f
 	if err != nil {
 		return nil, "", errScramClient
 	}
-	c.nonce = first[strings.LastIndex(first, ",r=")+len(",r="):]
+	_, c.nonce, _ = strings.CutLast(first, ",r=")
 	return c, first, nil
 }
 

@@ -237,16 +237,16 @@ func (c *nodesEditCommand) validate() error {
 	}
 	c.moved = map[string]rebalance.NodeEdit{}
 	for _, arg := range c.Names {
-		i := strings.LastIndexByte(arg, '=')
-		if i < 0 {
+		name, addresses, found := strings.CutLast(arg, "=")
+		if !found {
 			return errors.New("nothing to change: use --addr, --external, --system-port, --group, --weight or --agent")
 		}
-		addr, agent, both := strings.Cut(arg[i+1:], ",")
+		addr, agent, both := strings.Cut(addresses, ",")
 		edit := rebalance.NodeEdit{Addr: addr}
 		if both {
 			edit.Agent = &agent
 		}
-		c.moved[arg[:i]] = edit
+		c.moved[name] = edit
 	}
 	return c.managerFlags.validate()
 }

@@ -207,3 +207,20 @@ func TestCollectionsAreManaged(t *testing.T) {
 	assert.JSONEq(t, `{"uid":"3e2"}`, text, "ids of another manager are not used again")
 	assert.Contains(t, k.manifest, `"name":"x","uid":"3e9"`)
 }
+
+func TestARestoreRefusesUnknownFieldsAndNothingElse(t *testing.T) {
+	ask := serve(t, &keeper{manifest: `{"uid":"0","scopes":[{"name":"_default","uid":"0","collections":[]}]}`})
+	for _, c := range []struct {
+		body, answer string
+	}{
+		{`{"ADD": [{"Name": "a"}]}`, `{"uid":"1"}`},
+		{`{"add": [{"name": "a"}], "add": [{"name": "b"}]}`, `{"uid":"2"}`},
+		{"{\"drop\": [\"\xff\"], \"add\": [{\"name\": \"c\"}]}", `{"uid":"3"}`},
+		{`{"add": [{"name": "d"}]} and more`, `{"uid":"4"}`},
+		{`{"add": [{"name": "e", "ttl": 1}]}`, "cannot read the request"},
+		{``, "cannot read the request"},
+	} {
+		_, answer := ask(t.Context(), "admin", "", http.MethodPatch, "/pools/default/buckets/orders/scopes", c.body)
+		assert.Contains(t, answer, c.answer, c.body)
+	}
+}

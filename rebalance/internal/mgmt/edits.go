@@ -1,21 +1,23 @@
 package mgmt
 
 import (
-	"encoding/json"
+	"errors"
 	"net/http"
 	"strconv"
 	"strings"
 
 	"github.com/shearpin/shearpin/rebalance/internal/collections"
+	"github.com/shearpin/shearpin/rebalance/internal/util/strictjson"
 )
 
 // This file turns requests into edits of a bucket's collections.
 
 func restoreEdit(w http.ResponseWriter, r *http.Request) (collections.Edit, error) {
 	var change collections.Restore
-	body := json.NewDecoder(http.MaxBytesReader(w, r.Body, maxRestore))
-	body.DisallowUnknownFields()
-	err := body.Decode(&change)
+	err := strictjson.Decode(http.MaxBytesReader(w, r.Body, maxRestore), &change)
+	if errors.Is(err, strictjson.ErrMoreData) { // this route has always ignored whatever follows
+		err = nil
+	}
 	return func(m *collections.Manifest) error {
 		// Ignore the list of scopes and collections that Apply couldn't create. The client can tell
 		// from the resulting manifest which ones are missing.

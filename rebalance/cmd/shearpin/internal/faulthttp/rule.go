@@ -16,6 +16,7 @@ import (
 	"github.com/shearpin/shearpin/dcp/kvnode/fault"
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/web"
+	"github.com/shearpin/shearpin/rebalance/internal/util/strictjson"
 )
 
 // FieldError is a bad value in a field of a rule; Field is its path, such as "match.opcodes".
@@ -104,22 +105,15 @@ func ParseRule(r io.Reader) (fault.Rule, error) {
 
 // decode decodes exactly one object and refuses unknown fields.
 func decode(r io.Reader, into any, where string) error {
-	d := json.NewDecoder(r)
-	d.DisallowUnknownFields()
-	err := d.Decode(into)
-	if err == nil {
-		if _, err := d.Token(); !errors.Is(err, io.EOF) {
-			return &FieldError{Field: where + "rule", Value: "more than one value", Why: "send one object"}
-		}
+	err := strictjson.Decode(r, into)
+	if errors.Is(err, strictjson.ErrMoreData) {
+		return &FieldError{Field: where + "rule", Value: "more than one value", Why: "send one object"}
 	}
-	if kind, ok := errors.AsType[*json.UnmarshalTypeError](err); ok {
-		return &FieldError{Field: where + kind.Field, Value: kind.Value, Why: fmt.Sprintf("must be %v", kind.Type)}
+	if wrong, ok := errors.AsType[*strictjson.TypeError](err); ok {
+		return &FieldError{Field: where + wrong.Field, Value: wrong.Value, Why: fmt.Sprintf("must be %v", wrong.Type)}
 	}
-	if field, ok := errors.AsType[*FieldError](err); ok {
-		return &FieldError{Field: where + field.Field, Value: field.Value, Why: field.Why}
-	}
-	if name, unknown := strings.CutPrefix(fmt.Sprint(err), "json: unknown field "); unknown {
-		return &FieldError{Field: where + strings.Trim(name, `"`), Value: "unknown", Why: "there is no such field"}
+	if unknown, ok := errors.AsType[*strictjson.UnknownFieldError](err); ok {
+		return &FieldError{Field: where + unknown.Field, Value: "unknown", Why: "there is no such field"}
 	}
 	return err
 }

@@ -111,6 +111,13 @@ func TestInvalidRuleErrorNamesFieldAndValue(t *testing.T) {
 	require.ErrorContains(t, err, "unexpected EOF")
 }
 
+func TestARuleIsReadByTheRulesOfEncodingJSON(t *testing.T) {
+	r, err := ParseRule(strings.NewReader("{\"NAME\": \"a\xff\", " +
+		`"times": 1, "times": 2, "Match": {"node": "n0"}, "match": {"Peer": "p"}, "do": {"action": "delay", "action": "drop"}}`))
+	require.NoError(t, err)
+	assert.Equal(t, fault.Rule{Name: "a\uFFFD", Times: 2, Match: fault.Match{Node: "n0", Peer: "p"}, Do: fault.Drop{}}, r)
+}
+
 // An empty list matches nothing, as in Go; a missing one, or null, matches everything.
 func TestEmptyListsStayEmpty(t *testing.T) {
 	r, err := ParseRule(strings.NewReader(`{

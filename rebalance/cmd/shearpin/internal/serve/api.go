@@ -2,7 +2,6 @@ package serve
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -19,6 +18,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/page"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/web"
+	"github.com/shearpin/shearpin/rebalance/internal/util/strictjson"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
@@ -258,15 +258,8 @@ func read[T any](r *http.Request) (in T, err error) {
 			}
 		}
 	}()
-	decoder := json.NewDecoder(r.Body)
-	decoder.DisallowUnknownFields()
-	if err := decoder.Decode(&in); errors.Is(err, io.EOF) {
-		return in, nil
-	} else if err != nil {
+	if err := strictjson.Decode(r.Body, &in); err != nil && !errors.Is(err, io.EOF) {
 		return in, decodeError(err)
-	}
-	if _, err := decoder.Token(); !errors.Is(err, io.EOF) {
-		return in, &client.Problem{Code: client.CodeBadRequest, Text: "body: unexpected data after the JSON value"}
 	}
 	return in, nil
 }
@@ -277,7 +270,7 @@ func decodeError(err error) error {
 		return err
 	}
 	p := &client.Problem{Code: client.CodeBadRequest, Text: "body: " + err.Error()}
-	if kind, ok := errors.AsType[*json.UnmarshalTypeError](err); ok {
+	if kind, ok := errors.AsType[*strictjson.TypeError](err); ok {
 		p.Field, p.Value = kind.Field, kind.Value
 	}
 	return p
