@@ -15,8 +15,8 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        # All parts that need no real engine.
-        part: [samples, race, points, janitor, steps, explore, fuzz, actors, maps, sim, reconcile, command, demo, releases, nested, sdks, etcd, hosts]
+        # All parts that need no real engine. The part protoactor tests with Proto.Actor @latest.
+        part: [samples, race, points, janitor, steps, explore, fuzz, actors, protoactor, maps, sim, reconcile, command, demo, releases, nested, sdks, etcd, hosts]
     container:
       # test/hosts boots containers.
       image: golang:1.27.5-bookworm

@@ -38,17 +38,23 @@ func TestTheGateOnlyLeavesOutPartsThatAreKnownToPass(t *testing.T) {
 	run := gateShell(t)
 	for _, step := range []struct{ name, script, due string }{
 		{"no repository", "edit docs/upgrading.md", all},
-		{"the release is missing", "git init -q; commit docs/upgrading.md '| 0.1 | 1234567 |'", all},
-		{"since the release", `commit docs/upgrading.md "| 0.2 | $(git rev-parse HEAD) |"`, "long packaging"},
+		{"the release is missing", "git init -qb main; commit docs/upgrading.md '| 0.1 | 1234567 |'", all},
+		{"since the release", `commit docs/upgrading.md "| 0.2 | $(git rev-parse HEAD) |"`, "long"},
+		{"a script of the package", "commit " + cmd + "shells/shearpin.bash", "long packaging"},
 		{"since a pass", `record_pass packaging "$(git rev-parse HEAD)"; commit other`, "long"},
 		{"a new file", "edit " + cmd + "internal/page/app.js", "long page"},
 		{"several commits later", "commit other; commit other; commit other", "long page"},
-		{"a fresh clone", "git clone -q . ~/clone; cd ~/clone", "long page"},
+		{"a fresh clone of main", "git clone -q . ~/clone; cd ~/clone", "long page"},
+		{"a clone that is behind main", "cd ~/clone; git reset -q --hard HEAD~", "long page"},
+		{"a branch", "cd ~/clone; git checkout -qb topic origin/main; commit other", "long"},
+		{"a change on the branch", "cd ~/clone; commit test/hosts/a_test.go; commit other", "long hosts"},
+		{"main has moved on", "commit test/web/a_test.go; commit other; cd ~/clone; git fetch -q", "long hosts"},
+		{"a pass on the branch", `cd ~/clone; record_pass hosts "$(git rev-parse HEAD~)"`, "long"},
 		{"a pass on another branch", `commit other; record_pass page "$(git rev-parse HEAD)"; git reset -q --hard HEAD~`, "long page"},
 		{"a given base", "CI_BASE=HEAD~", "long"},
 		{"an unknown base", "CI_BASE=unknown", all},
 		{"a unit", "commit " + cmd + "packaging/systemd/shearpin.service; CI_BASE=HEAD~", "long packaging hosts"},
-		{"a dependency", "commit go.mod; CI_BASE=HEAD~", all},
+		{"a dependency", "commit go.mod; CI_BASE=HEAD~", "long page"},
 	} {
 		assert.Equal(t, step.due, run(step.script+"; due"), step.name)
 	}
@@ -67,12 +73,83 @@ func TestTheGateWatchesPathsThatExist(t *testing.T) {
 	}
 }
 
-func TestAChangeToAnInternalPackageRacesItsPublicFace(t *testing.T) {
+// fakeGo lists four packages, and notes each command that tests. Such a command fails if it matches
+// $FAIL, and ends the gate if it matches $INTERRUPT.
+const fakeGo = `#!/usr/bin/env bash
+case $* in
+  "list -m") echo m ;;
+  "list -f "*" ./...") printf "$PWD/%s\n" dcp test/sim/faults ;;
+  "list -f "*) echo "$4" ;;
+  "list ./...") printf "m/%s\n" dcp dcp/kvnode rebalance test/clusters ;;
+  "run ./test/long/filter "*) printf "%s ^(TestA|TestB)$\n" "${@:3}" ;;
+  "list "*) echo m/rebalance ;;
+  "test "*) echo "[$*]" | sed -E "s/ -(timeout|cpu|parallel) [0-9a-z]+//g" >> ~/log ;;
+esac
+if [[ -n ${INTERRUPT:-} && $* =~ $INTERRUPT ]]; then kill "$GATE"; exit 1; fi
+[[ -z ${FAIL:-} || ! $* =~ $FAIL ]]
+`
+
+// fakeGate is like [gateShell], in a repository whose .ci/run only has some parts. There, the shell
+// function gate runs .ci/run with [fakeGo], and prints the tests' commands and whether it passed.
+func fakeGate(t *testing.T, parts string) func(script string) string {
 	long.Only(t)
 	needs.Program(t, "git")
-	assert.Equal(t, "internal/route kvclient", gateShell(t)(`
-		export GOTOOLCHAIN=local; go telemetry off; git init -q
-		edit go.mod 'module example.com/m'; edit other/a.go 'package other'; edit internal/route/a.go 'package route'
-		commit kvclient/a.go 'package kvclient; import _ "example.com/m/internal/route"'
-		edit internal/route/a.go '// changed'; changed_packages HEAD`))
+	programs, checkout := t.TempDir(), t.TempDir()
+	require.NoError(t, os.WriteFile(filepath.Join(programs, "go"), []byte(fakeGo), 0o700))
+	require.NoError(t, os.WriteFile(filepath.Join(programs, "shellcheck"), nil, 0o700))
+	require.NoError(t, os.Mkdir(filepath.Join(checkout, ".ci"), 0o700))
+	for _, name := range []string{".ci/run", ".ci/lib", ".ci/changes", "README.md"} {
+		text := partList.ReplaceAllString(readDoc(t, name), "parts=("+parts+")")
+		require.NoError(t, os.WriteFile(filepath.Join(checkout, name), []byte(text), 0o600))
+	}
+	shell := gateShell(t)
+	run := func(script string) string {
+		return shell(`cd '` + checkout + `'; PATH='` + programs + `':$PATH
+			gate() {
+				: > ~/log
+				if bash -c 'GATE=$$ exec bash .ci/run "$@"' - "$@" > ~/output 2>&1; then echo passed; else echo failed; fi 2> /dev/null
+				cat ~/log
+			}
+		` + script)
+	}
+	run("git init -q; commit docs/upgrading.md")
+	return run
+}
+
+const (
+	quickTests = " [test ./...]"
+	racedCore  = " [test -race m/rebalance] [test -race m/dcp]"
+	racedRest  = " [test -race m/test/clusters] [test -race m/dcp/kvnode]"
+)
+
+func TestTheGateRacesTheCoreAndAllRacesEverything(t *testing.T) {
+	run := fakeGate(t, "readme race race_rest")
+	assert.Equal(t, "passed"+quickTests+racedCore, run("gate"))
+	assert.Equal(t, "passed"+quickTests+racedCore+racedRest, run("gate all"))
+	assert.Equal(t, "failed"+quickTests+racedCore, run("FAIL=m/rebalance$ gate"), "a failure that isn't the part's last command")
+}
+
+func TestTheGateOnlyAddsTheLongTestsToTheQuickOnes(t *testing.T) {
+	run := fakeGate(t, "long faults")
+	const dcp = " [test ./dcp -run=^(TestA|TestB)$]"
+	assert.Equal(t, "passed"+dcp, run("gate long"))
+	assert.Equal(t, "passed [test ./test/sim/faults -sims=8 -run=^(TestA|TestB)$]", run("gate faults"))
+	assert.Equal(t, "failed"+dcp, run("FAIL=^test gate long"))
+	assert.Equal(t, "failed"+dcp, run("FAIL=filter gate long"))
+}
+
+func TestAllContinuesAnInterruptedRunOfTheSameCommit(t *testing.T) {
+	run := fakeGate(t, "readme race race_rest")
+	const everything, interrupt = "passed" + quickTests + racedCore + racedRest, "INTERRUPT=kvnode gate all > /dev/null; "
+	for _, step := range []struct{ name, script, want string }{
+		{"an interruption", interrupt + "gate all", "passed" + racedRest},
+		{"after a whole run", "gate all", everything},
+		{"a part that had failed", "FAIL=m/dcp$ " + interrupt + "gate all", "passed" + racedCore + racedRest},
+		{"after a whole run that failed", "FAIL=kvnode gate all > /dev/null; gate all", everything},
+		{"another commit", interrupt + "commit other; gate all", everything},
+		{"uncommitted changes", interrupt + "edit other; gate all", everything},
+		{"changes that were undone", "commit other; edit other; " + interrupt + "git checkout -q other; gate all", everything},
+	} {
+		assert.Equal(t, step.want, run(step.script), step.name)
+	}
 }
