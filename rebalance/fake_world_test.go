@@ -799,6 +799,9 @@ func (k *fakeKV) Stats(ctx context.Context, group string, each func(key, value s
 		each("ep_degraded_mode", fmt.Sprint(!admits))
 		return err
 	}
+	if group == "dcp" { // no application streams from it
+		return nil
+	}
 	var vb uint16
 	if _, err := fmt.Sscanf(group, "vbucket-details %d", &vb); err == nil {
 		k.world.purgeReads.Add(1)

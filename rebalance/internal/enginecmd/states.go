@@ -15,7 +15,7 @@ import (
 )
 
 // Demote sets the listed copies to dead if they are active. The answer lists the copies
-// that were active.
+// that were active. Afterwards, no application streams from any listed copy that is dead.
 type Demote struct {
 	VBuckets []uint16 `json:"vbuckets"`
 }
@@ -26,14 +26,21 @@ func (c Demote) Do(ctx context.Context, at Engine) (active []uint16, err error) 
 	if err != nil {
 		return nil, err
 	}
+	var dead []uint16
 	for _, vb := range c.VBuckets {
-		if copies[vb].State == mcbp.VBucketActive {
+		if state := copies[vb].State; state == mcbp.VBucketActive {
 			active = append(active, vb)
+		} else if state == mcbp.VBucketDead {
+			dead = append(dead, vb)
 		}
 	}
-	return active, EachVBucket(ctx, active, func(vb uint16) (uint16, error) {
+	err = EachVBucket(ctx, active, func(vb uint16) (uint16, error) {
 		return vb, at.SetVBucket(ctx, vb, mcbp.VBucketDead, nil)
 	})
+	if err != nil {
+		return active, err
+	}
+	return active, disconnectFollowers(ctx, at, dead)
 }
 
 // ParallelVBuckets is how many vbuckets are changed at once.
