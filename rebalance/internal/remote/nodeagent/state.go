@@ -13,7 +13,9 @@ import (
 	"path/filepath"
 	"sync"
 	"syscall"
+	"time"
 
+	"github.com/shearpin/shearpin/actors/task"
 	"github.com/shearpin/shearpin/rebalance/internal/util/atomicfile"
 	"github.com/shearpin/shearpin/rebalance/internal/util/filelock"
 )
@@ -31,6 +33,9 @@ type stateFile struct {
 	// It is nil if the state is only kept in memory.
 	file *os.File
 	slot slot
+	// isWriting is set during a write, which may outlast the call of [stateFile.save] that began it.
+	// isClosed tells such a write to close the file when it ends.
+	isWriting, isClosed bool
 }
 
 // slot is the content of one of the two slots of a [stateFile]. Only the newer of the two is kept
@@ -48,6 +53,10 @@ const (
 	slotSize     = 2 << 10
 	checksumSize = 10 // a space, eight digits, a newline
 )
+
+// saveTimeout is how long a write may take before it counts as failed. It is shorter than the time
+// for which a manager waits for the answer to a heartbeat, which may have to repeat the write.
+const saveTimeout = 1500 * time.Millisecond
 
 // StateError means that the file cannot be used.
 type StateError struct {
@@ -72,6 +81,7 @@ var (
 		"make sure that all managers that used to be the leader have stopped, then remove the file")
 	errStateNewer  = errors.New("the file was written by a newer release")
 	errStateTooBig = errors.New("the names are too long for the state file")
+	errStateHangs  = errors.New("the disk hangs")
 )
 
 // openState opens the file of a node's agent, and creates it if there is none. With an empty path
@@ -111,7 +121,8 @@ func (s *stateFile) open() error {
 	}
 	if len(bytes.Trim(text, "\x00")) == 0 { // new, or the power failed while it was created
 		for range 2 {
-			if err := s.put(s.slot.leader); err != nil {
+			s.slot.Write++
+			if err := s.put(s.slot); err != nil {
 				return err
 			}
 		}
@@ -182,28 +193,53 @@ func checksum(content []byte) string {
 	return fmt.Sprintf(" %08x\n", crc32.Checksum(content, crc32.MakeTable(crc32.Castagnoli)))
 }
 
-// save stores the leader, and returns once it is on disk.
+// save stores the leader, and returns once it is on disk. If that takes longer than [saveTimeout], it
+// fails, although the write may still succeed. Further calls fail until that write has ended.
 func (s *stateFile) save(l leader) error {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if s.slot.leader == l {
-		return nil
+	var err error
+	select {
+	case err = <-s.beginWrite(l):
+	case <-time.After(saveTimeout):
+		err = errStateHangs
 	}
-	if s.file == nil {
-		s.slot.leader = l
-		return nil
-	}
-	if err := s.put(l); err != nil {
+	if err != nil {
 		return stateError(s.path, err)
 	}
 	return nil
 }
 
-// put overwrites the older slot.
-func (s *stateFile) put(l leader) error {
-	next := s.slot
+// beginWrite stores the leader in the background, because a call into a file system can't be
+// cancelled.
+func (s *stateFile) beginWrite(l leader) <-chan error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	result, next := make(chan error, 1), s.slot
 	next.Write++
 	next.leader = l
+	switch {
+	case s.isWriting:
+		result <- errStateHangs
+	case s.slot.leader == l, s.file == nil:
+		s.slot.leader = l
+		result <- nil
+	default:
+		s.isWriting = true
+		task.Start(func() error { return s.put(next) }, func(err error) { result <- s.endWrite(next, err) })
+	}
+	return result
+}
+
+func (s *stateFile) endWrite(written slot, err error) error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.isWriting = false; err == nil {
+		s.slot = written
+	}
+	return errors.Join(err, s.release())
+}
+
+// put overwrites the older slot.
+func (s *stateFile) put(next slot) error {
 	text, err := json.Marshal(next)
 	if err != nil {
 		return err
@@ -218,18 +254,21 @@ func (s *stateFile) put(l leader) error {
 		return err
 	}
 	_, err = file.WriteAt(text, int64(next.Write%2)*slotSize)
-	if err := cmp.Or(err, file.Sync(), file.Close()); err != nil {
-		return err
-	}
-	s.slot = next
-	return nil
+	return cmp.Or(err, file.Sync(), file.Close())
 }
 
-// close closes the file, so that the next agent can open it.
+// close closes the file, so that the next agent can open it. If a write hangs, the file stays locked
+// until that has ended, because it could overwrite what the next agent writes.
 func (s *stateFile) close() error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.file == nil {
+	s.isClosed = true
+	return s.release()
+}
+
+// release closes the file if nothing uses it any more. s.mu must be held.
+func (s *stateFile) release() error {
+	if s.file == nil || s.isWriting || !s.isClosed {
 		return nil
 	}
 	file := s.file
