@@ -60,21 +60,103 @@ func TestWritesAreRefusedWhileAllDisksAreFull(t *testing.T) {
 	})
 }
 
-// The next agent may be of a release that can't lift a guardrail.
-func TestAnAgentLeavesNoGuardrailBehind(t *testing.T) {
-	long.Only(t)
-	inWatchedCluster(t, rebalance.Never, func(c watchedCluster) {
-		defer c.breakDisks(fault.SlowDisk{}).Remove()
-		actortest.Elapse(55 * time.Second)
-		require.False(c, c.refusesWrites("n0"), "the disks may merely be slow")
-		actortest.Elapse(25 * time.Second)
-		require.True(c, c.refusesWrites("n0"))
+// writePlainly writes to each active of a node. Unlike a durable write, that needs no replication.
+func (c watchedCluster) writePlainly(node string) error {
+	engine := c.connect(node)
+	defer engine.Close()
+	copies, err := engine.VBucketStates(c.Context())
+	require.NoError(c, err)
+	for vb, info := range copies {
+		if info.State != mcbp.VBucketActive {
+			continue
+		}
+		answer, err := engine.Do(c.Context(), &mcbp.Packet{Opcode: mcbp.OpSet, VBucket: vb, Extras: make([]byte, 8), Key: []byte("plain")})
+		require.NoError(c, err)
+		if answer.Status() != mcbp.StatusSuccess {
+			return answer.Status()
+		}
+	}
+	return nil
+}
 
-		require.NoError(c, c.Agent("n0").Close(c.Context()))
-		assert.False(c, c.refusesWrites("n0"))
-		c.Restart("n0")
-		actortest.Elapse(15 * time.Second)
-		assert.True(c, c.refusesWrites("n0"), "the new agent doesn't start the minute again")
+// restartAllAgents restarts the agents one by one, and calls check while each is down.
+func (c watchedCluster) restartAllAgents(check func(node string)) {
+	for _, node := range []string{"n0", "n1", "n2"} {
+		require.NoError(c, c.Agent(node).Close(c.Context()))
+		check(node)
+		c.Restart(node)
+	}
+}
+
+func TestARestartOfTheAgentsLeavesNoGapInTheRefusal(t *testing.T) {
+	t.Parallel()
+	for name, how := range map[string]fault.Action{"full": fault.FullDisk{}, "stalled": fault.SlowDisk{}} {
+		t.Run(name, func(t *testing.T) {
+			inWatchedCluster(t, rebalance.Never, func(c watchedCluster) {
+				broken := c.breakDisks(how)
+				defer broken.Remove()
+				require.NoError(c, c.manager.Close(c.Context()))
+				actortest.Elapse(55 * time.Second)
+				require.Equal(c, name == "full", c.refusesWrites("n0"), "stalled disks may merely be slow")
+				actortest.Elapse(25 * time.Second)
+
+				c.restartAllAgents(func(node string) { require.True(c, c.refusesWrites(node)) })
+				for range 80 {
+					actortest.Elapse(500 * time.Millisecond)
+					require.True(c, c.refusesWrites("n0"))
+				}
+				broken.Remove()
+				actortest.Elapse(10 * time.Second)
+				assert.False(c, c.refusesWrites("n0"))
+			})
+		})
+	}
+}
+
+func TestAnAgentThatHasNeverHadALeaderRefusesWrites(t *testing.T) {
+	inWatchedCluster(t, rebalance.Never, func(c watchedCluster) {
+		require.NoError(c, c.manager.Close(c.Context()))
+		c.restartAllAgents(func(string) {})
+		full, err := c.faults.Add(fault.Rule{Do: fault.FullDisk{}})
+		require.NoError(c, err)
+		defer full.Remove()
+		require.NoError(c, c.writePlainly("n0"))
+		actortest.Elapse(20 * time.Second)
+		assert.ErrorIs(c, c.writePlainly("n0"), mcbp.StatusBucketDiskSpaceTooLow)
+	})
+}
+
+func TestARestartedAgentStillCountsOnTheReplicas(t *testing.T) {
+	inWatchedCluster(t, rebalance.Never, func(c watchedCluster) {
+		require.NoError(c, c.manager.SetAutoFailover(c.Context(), rebalance.AutoFailoverSettings{Mode: rebalance.AutoFailoverOff}))
+		actortest.Elapse(5 * time.Second)
+		require.NoError(c, c.manager.Close(c.Context()))
+		c.restartAgent("n0")
+		full, err := c.faults.Add(fault.Rule{Match: fault.Match{Node: "n0"}, Do: fault.FullDisk{}})
+		require.NoError(c, err)
+		defer full.Remove()
+		for range 10 {
+			require.NoError(c, c.writePlainly("n0"))
+			actortest.Elapse(4 * time.Second)
+		}
+	})
+}
+
+func TestTheBucketOfAnotherProgramGetsNoGuardrail(t *testing.T) {
+	inWatchedCluster(t, rebalance.Never, func(c watchedCluster) {
+		engine := c.connect("n0")
+		defer engine.Close()
+		require.NoError(c, engine.CreateBucket(c.Context(), "foreign", "max_vbuckets=1"))
+		require.NoError(c, engine.SelectBucket(c.Context(), "foreign"))
+		require.NoError(c, engine.SetVBucket(c.Context(), 0, mcbp.VBucketActive, nil))
+		defer c.breakDisks(fault.FullDisk{}).Remove()
+		for range 30 {
+			answer, err := engine.Do(c.Context(), &mcbp.Packet{Opcode: mcbp.OpSet, Extras: make([]byte, 8), Key: []byte("key")})
+			require.NoError(c, err)
+			require.Equal(c, mcbp.StatusSuccess, answer.Status())
+			actortest.Elapse(2 * time.Second)
+		}
+		assert.True(c, c.refusesWrites("n0"), "the cluster's own bucket")
 	})
 }
 

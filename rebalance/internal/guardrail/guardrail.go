@@ -9,13 +9,9 @@
 // without one. It polls the replicas' engines itself, and needs no manager, because disks that fill
 // up together may well take the managers' store with them.
 //
-// The guardrail must never stick, since nothing else lifts it short of a restart of the engine:
-//
-//   - It is lifted as soon as a poll finds that a disk works again.
-//   - It is lifted when the process stops, because its successor may be of a release that doesn't
-//     know the guardrail.
-//   - A process that is killed can't do that. So each process looks for guardrails that it hasn't
-//     set, and takes them over.
+// A guardrail outlives the process that has set it, so that a restart lets no writes through. Nothing
+// but such a process lifts it, short of a restart of the engine. So each process looks for
+// guardrails that it hasn't set, takes them over, and lifts them as soon as a disk works again.
 package guardrail
 
 import (
@@ -24,11 +20,11 @@ import (
 	"log/slog"
 	"maps"
 	"slices"
-	"sync"
 	"sync/atomic"
 	"time"
 
 	"github.com/shearpin/shearpin/actors"
+	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance/internal/backlog"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
@@ -44,10 +40,10 @@ const (
 	// bucket workers, which have the same interval, so that they can use those polls' answers.
 	interval   = 2 * time.Second
 	checkDelay = 500 * time.Millisecond
-	// surveyInterval is the time between two searches for guardrails that another process has set.
+	// surveyInterval is the time between two searches for buckets and guardrails that another process
+	// has left on an engine.
 	surveyInterval = 30 * time.Second
-	// requestTimeout bounds each request. It leaves time to lift the guardrails within the 5 s that
-	// a supervisor gives a process to stop.
+	// requestTimeout bounds each request.
 	requestTimeout = 3 * time.Second
 )
 
@@ -93,38 +89,19 @@ func (g *Guard) Child() supervisor.ChildSpec {
 type process struct {
 	actors.Base
 	guard *Guard
-	// endChecks interrupts the running check, and prevents further ones.
-	endChecks context.CancelFunc
-	// mu is held during a check, and guards nodes.
-	mu    sync.Mutex
+	// nodes belongs to the goroutine that runs the checks.
 	nodes map[string]*node
 }
 
 func (p *process) Init(c *actors.Context) error {
-	c.TrapExits() // so that Terminate runs
-	var checking context.Context
-	checking, p.endChecks = context.WithCancel(c.Ctx())
 	c.Go(func(ctx context.Context) any {
-		defer p.withNodes(func(n *node) { n.disconnect() })
-		for timing.Sleep(checking, time.Until(timing.NextTick(time.Now(), interval, checkDelay))) {
-			p.check(checking)
+		defer inParallel(p.nodes, (*node).disconnect)
+		for timing.Sleep(ctx, time.Until(timing.NextTick(time.Now(), interval, checkDelay))) {
+			p.check(ctx)
 		}
-		<-ctx.Done() // Terminate needs the connections
 		return nil
 	})
 	return nil
-}
-
-func (p *process) Terminate(c *actors.Context, _ error) {
-	p.endChecks()
-	p.withNodes(func(n *node) { n.liftAll(context.WithoutCancel(c.Ctx())) })
-}
-
-// withNodes calls do for all nodes in parallel, while no check runs.
-func (p *process) withNodes(do func(*node)) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	inParallel(p.nodes, do)
 }
 
 func inParallel[T any](all map[string]T, do func(T)) {
@@ -135,11 +112,6 @@ func inParallel[T any](all map[string]T, do func(T)) {
 }
 
 func (p *process) check(ctx context.Context) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	if ctx.Err() != nil {
-		return
-	}
 	guarded := p.guard.Guarded()
 	for _, name := range guarded {
 		if p.nodes[name] == nil {
@@ -172,6 +144,9 @@ type bucket struct {
 	name    string
 	machine machine
 	engines engines
+	// isWithoutWorker means that the engine runs the bucket for a manager, although this process has
+	// no worker for it. An agent has none from its start until a leader reaches it.
+	isWithoutWorker bool
 	// mayBeSet means that the engine may have the guardrail in place.
 	mayBeSet bool
 	// isFailing keeps a lasting failure from being logged at every check.
@@ -203,7 +178,7 @@ func (n *node) check(ctx context.Context) {
 		n.bucket(name)
 	}
 	for name, b := range n.buckets {
-		if !b.mayBeSet && !slices.Contains(served, name) {
+		if !b.mayBeSet && !b.isWithoutWorker && !slices.Contains(served, name) {
 			b.engines.keepOnly()
 			delete(n.buckets, name)
 		}
@@ -214,7 +189,8 @@ func (n *node) check(ctx context.Context) {
 	})
 }
 
-// survey takes over the guardrails that this process hasn't set.
+// survey takes over the guardrails that this process hasn't set, and finds the buckets for which it
+// has no worker.
 func (n *node) survey(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
@@ -224,10 +200,13 @@ func (n *node) survey(ctx context.Context) error {
 	}
 	n.surveyed = time.Now()
 	all, err := client.AllBucketDetails(ctx)
+	served := n.Workers.Buckets(n.name)
 	for _, details := range all {
-		if details.HasDiskGuardrail() && !n.bucket(details.Name).mayBeSet {
-			n.buckets[details.Name].mayBeSet = true
-			n.buckets[details.Name].machine.inherit()
+		b := n.bucket(details.Name)
+		b.isWithoutWorker = details.State == kv.BucketReady && details.Type == "Couchbase" && !slices.Contains(served, b.name)
+		if details.HasDiskGuardrail() && !b.mayBeSet {
+			b.mayBeSet = true
+			b.machine.inherit()
 		}
 	}
 	return err
@@ -236,9 +215,10 @@ func (n *node) survey(ctx context.Context) error {
 // judge polls the engines that the bucket's machine needs to hear from.
 func (n *node) judge(ctx context.Context, b *bucket) {
 	own, err := n.pollOwn(ctx, b)
+	isForeign := err == nil && b.isWithoutWorker && !b.mayBeSet && own.Load == "" // a manager gives each load an ID
 	switch {
-	case engineconn.WithoutBucket(err):
-		b.machine = machine{}
+	case engineconn.WithoutBucket(err), isForeign:
+		b.machine, b.isWithoutWorker = machine{}, false
 		return
 	case err != nil: // the verdict stands
 		n.Log.Debug("disk_not_polled", "bucket", b.name, "node", n.name, "err", err)
@@ -277,8 +257,8 @@ func (n *node) pollOwn(ctx context.Context, b *bucket) (r reading, err error) {
 	return r, err
 }
 
-// apply sets or lifts the guardrail. It sets it again each time, because a predecessor that is
-// still stopping may have lifted it.
+// apply sets or lifts the guardrail. It sets it again each time, because the engine drops it with
+// each restart.
 func (n *node) apply(ctx context.Context, b *bucket, refuse bool) {
 	if !refuse && !b.mayBeSet {
 		return
@@ -294,6 +274,7 @@ func (n *node) apply(ctx context.Context, b *bucket, refuse bool) {
 		b.machine, refuse, err = machine{}, false, nil
 	}
 	switch {
+	case errors.Is(ctx.Err(), context.Canceled): // the process is stopping
 	case err != nil && !b.isFailing:
 		n.Log.Error("guardrail_not_changed", "bucket", b.name, "node", n.name, "refuse", refuse, "err", err)
 	case err != nil || !isChange:

@@ -28,6 +28,8 @@ type fenceRecord struct {
 	From time.Time `json:"from,omitzero"`
 	// Fenced has the actives that the agent has stopped, by bucket.
 	Fenced map[string]fencedCopies `json:"fenced,omitempty"`
+	// Directory has the addresses of all engines, even while the fence is off: see [Host.follow].
+	Directory []wire.DirectoryNode `json:"directory,omitempty"`
 }
 
 // fencedCopies are the stopped actives of one bucket. Load is the ID of its incarnation.

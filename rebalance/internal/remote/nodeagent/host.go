@@ -15,6 +15,7 @@ import (
 	"maps"
 	"net"
 	"net/http"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -124,6 +125,7 @@ func Open(ctx context.Context, o Options) (*Host, error) {
 	}
 	h.serverLock = make(chan struct{}, 1)
 	h.fence = newFence(h)
+	h.nodes.follow(wire.Directory{Nodes: h.fence.file.get().Directory})
 	h.replicationEvents.Hear(func(e dcp.Event) { actors.Publish(h.system, e) })
 	h.dial = h.connections.Dial(func(node string) (func() kv.Endpoint, bool) {
 		_, ok := h.nodes.find(node)
@@ -206,6 +208,15 @@ func (h *Host) replicate(
 		Events: h.replicationEvents, SupervisorEvents: h.supervisorEvents, Metrics: h.Metrics, RequireTraffic: true,
 	}, func(m *dcp.Manager) { manager = m })
 	return child, manager, err
+}
+
+// follow takes the engines' addresses from the leader, and stores them. After a restart without a
+// leader, the guardrail needs them to find out whether the replicas can store writes.
+func (h *Host) follow(d wire.Directory) {
+	h.nodes.follow(d)
+	if !slices.Equal(h.fence.file.get().Directory, d.Nodes) {
+		h.fence.file.edit(func(r *fenceRecord) { r.Directory = d.Nodes })
+	}
 }
 
 // hasLeader reports whether the agent obeys a manager now.
@@ -378,7 +389,7 @@ func (s *serverProcess) open(c *actors.Context) error {
 	}
 	var err error
 	s.server, err = newServer(serverOptions{
-		Node: h.Node, Release: h.Release, Engine: h.Engine, Workers: h.pool, Directory: h.nodes.follow, Requests: requests, State: h.State,
+		Node: h.Node, Release: h.Release, Engine: h.Engine, Workers: h.pool, Directory: h.follow, Requests: requests, State: h.State,
 		Returned: h.connections.Returned, Errors: h.Errors, Events: h.replicationEvents, Stops: h.stops, Fence: h.fence,
 		SupervisorEvents: h.supervisorEvents, Log: h.Log.With("part", "server"),
 		User: func() string { return h.Endpoint(h.Node, h.Engine).Credentials.User },
