@@ -19,8 +19,11 @@ import (
 // other. The manager's own clock has no vote, because it may be the wrong one.
 
 const (
-	// clockTimeout bounds the reading of a clock, and thereby how old the answer can be.
+	// clockTimeout bounds a routine reading of a clock, which the next one can make up for.
 	clockTimeout = 3 * time.Second
+	// neededClockTimeout bounds a reading that a bucket waits for, so that even a busy engine gets its
+	// actives. A reading is uncertain by the time that it takes, which mustn't make a right clock wrong.
+	neededClockTimeout = maxClockError / 2
 	// clockTick is longer than the interval at which an engine updates the time that it reports.
 	clockTick = 1500 * time.Millisecond
 )
@@ -35,7 +38,7 @@ type clocks struct {
 	corrected []string
 }
 
-// clockReading is the time that an engine showed, and the manager's monotonic time of that moment.
+// clockReading is the time that an engine showed, and the manager's monotonic time of the question.
 type clockReading struct{ shown, at time.Time }
 
 // timesAt returns what the clocks show at the given time. c.mu must be held.
@@ -50,7 +53,7 @@ func (c *clocks) timesAt(now time.Time) map[string]time.Time {
 // CheckClocks reads the clocks of the given nodes, and updates [Node].WrongClock. Call it before a
 // node gets actives, because its engine may have restarted since the last check. It returns the
 // nodes that could not be read. An engine only reports its time together with a loaded bucket. If
-// the given bucket is empty, any is used.
+// the given bucket is empty, any is used, and a busy engine gets less time.
 func (m *Monitor) CheckClocks(ctx context.Context, bucket string, nodes []string) map[string]error {
 	if m.Connect == nil || len(nodes) == 0 {
 		return nil
@@ -86,7 +89,11 @@ func (m *Monitor) unreadClocks() []string {
 }
 
 func (m *Monitor) readClocks(ctx context.Context, bucket string, nodes []string) map[string]error {
-	ctx, cancel := context.WithTimeout(ctx, clockTimeout)
+	timeout := neededClockTimeout
+	if bucket == "" {
+		timeout = clockTimeout
+	}
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	var all task.Group
 	errs := make([]error, len(nodes))
@@ -119,8 +126,8 @@ func (m *Monitor) readClock(ctx context.Context, node string, buckets []string) 
 	m.clocks.mu.Lock()
 	defer m.clocks.mu.Unlock()
 	switch {
-	case !shown.IsZero() && time.Since(asked) <= clockTimeout:
-		m.clocks.readings[node] = clockReading{shown, time.Now()}
+	case !shown.IsZero() && time.Since(asked) <= neededClockTimeout:
+		m.clocks.readings[node] = clockReading{shown, asked}
 	case m.clocks.wrong[node] != 0 && (len(buckets) == 0 || m.LacksBucket(err)):
 		// The engine has restarted, perhaps with the right time. Only a node that counts as healthy
 		// gets its buckets again, and it is checked once more before it gets actives.
