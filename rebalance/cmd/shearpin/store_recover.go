@@ -9,6 +9,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/shearpin/shearpin/rebalance"
@@ -107,6 +108,10 @@ func (c *storeRecoverCommand) oldStore(ctx context.Context, prefix, nightly stri
 			if info, err := os.Stat(found); err == nil && info.ModTime().After(newest) {
 				path, newest = found, info.ModTime()
 			}
+		}
+		if len(backups) > 1 && newest.After(time.Now()) {
+			return nil, fmt.Errorf("%s is dated in the future, so it may not be the newest backup. Choose one with --backup: %s",
+				path, strings.Join(backups, ", "))
 		}
 		if path == "" {
 			fmt.Fprintln(s.out, "Without --backup, the store is rebuilt from the nodes. Check the users afterwards.")

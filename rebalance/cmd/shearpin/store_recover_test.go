@@ -17,7 +17,7 @@ import (
 
 func TestARecoveryWithoutEtcdChoosesABackup(t *testing.T) {
 	dir := t.TempDir()
-	for name, day := range map[string]int{"a": 1, "b": 3, "c": 2} {
+	for name, day := range map[string]int{"a": 1, "b": 3, "c": 2, "b2": 2, "b3": 100_000} {
 		kept, path, written := store.NewMemory(), filepath.Join(dir, name), time.Date(2026, 1, day, 0, 0, 0, 0, time.UTC)
 		_, err := store.NewBuckets(t.Context(), kept)
 		require.NoError(t, err)
@@ -32,6 +32,8 @@ func TestARecoveryWithoutEtcdChoosesABackup(t *testing.T) {
 		"a named one":   {backup: filepath.Join(dir, "a"), nightly: "?", origin: "a", message: "taken from " + filepath.Join(dir, "a")},
 		"none":          {nightly: "none", message: "rebuilt from the nodes"},
 		"a wrong name":  {backup: filepath.Join(dir, "missing"), nightly: "?", fails: "missing"},
+		"a wrong date":  {nightly: "b?", fails: "b3 is dated in the future"},
+		"the only one":  {nightly: "b3", origin: "b3", message: "taken from " + filepath.Join(dir, "b3")},
 		"a damaged one": {nightly: "damaged", fails: "damaged: store: not a backup"},
 	} {
 		var output strings.Builder

@@ -171,3 +171,9 @@ func TestARestoredWriteIsConfirmedOnlyIfItsHistoryIsPersisted(t *testing.T) {
 	assert.ErrorContains(t, r.handleObservation(observation(6, 9, 9), false, false), "not in sync")
 	assert.ErrorIs(t, r.handleObservation(observation(8, 9, 9), true, false), errFailedOver)
 }
+
+func TestABackupFromTheFutureMayBeOlderThanThePurgeAge(t *testing.T) {
+	config := engineConfig{"ep_persistent_metadata_purge_age": "86400"}
+	assert.False(t, config.mayPurgeWithin(time.Hour))
+	assert.True(t, config.mayPurgeWithin(-time.Hour))
+}

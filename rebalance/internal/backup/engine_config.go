@@ -41,7 +41,7 @@ func (c engineConfig) isEphemeral() bool {
 
 // mayPurgeWithin reports whether the engine may have purged a tombstone of the given age. It
 // doesn't cover the tombstones of durable deletes, which an ephemeral bucket may purge at once: see
-// [vbucket.underMap].
+// [vbucket.underMap]. A negative age comes from a wrong clock, and so may stand for any age.
 func (c engineConfig) mayPurgeWithin(age time.Duration) bool {
 	limit := c["ep_persistent_metadata_purge_age"]
 	if c.isEphemeral() {
@@ -51,5 +51,5 @@ func (c engineConfig) mayPurgeWithin(age time.Duration) bool {
 		limit = c["ep_ephemeral_metadata_purge_age"]
 	}
 	seconds, err := strconv.ParseFloat(limit, 64)
-	return err == nil && seconds >= 0 && age.Seconds() >= seconds
+	return err == nil && seconds >= 0 && (age < 0 || age.Seconds() >= seconds)
 }

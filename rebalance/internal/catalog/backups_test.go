@@ -22,4 +22,16 @@ func TestStoredBackupRecordsCanBeReadAndARestoreExpires(t *testing.T) {
 	assert.Equal(t, cluster.BackupStatus{Completed: night, Failed: night.AddDate(0, 0, 1), Error: "why"}, doc.Backups["u"])
 	assert.Equal(t, cluster.Restoring{From: "c", Buckets: []string{"b"}}, doc.UnfinishedRestore(night.AddDate(0, 0, 6)))
 	assert.Zero(t, doc.UnfinishedRestore(night.AddDate(0, 0, 7)))
+	assert.Zero(t, doc.UnfinishedRestore(night.AddDate(-1, 0, 0)), "a clock that was ahead has dated it")
+}
+
+func TestFailoversAndCrashesWithDatesFarAheadAreForgotten(t *testing.T) {
+	var h Healing
+	now := time.Date(2026, 12, 30, 4, 0, 0, 0, time.UTC)
+	for _, at := range []time.Time{now.AddDate(1, 0, 0), now} {
+		h.CountCrash("n1", at)
+		h.ExpectReturn(PendingReturn{Node: "n1", Since: at})
+	}
+	assert.Equal(t, 1, h.CrashesOf("n1"))
+	assert.Zero(t, h.Return("n1").Earlier)
 }

@@ -59,7 +59,7 @@ func (h *Healing) EndFailbacks(ends func(Failback) bool) {
 
 // CountCrash records a crash, and drops the crashes that happened more than a day before it.
 func (h *Healing) CountCrash(node string, at time.Time) {
-	h.Crashes = slices.DeleteFunc(slices.Clone(h.Crashes), func(p pastFailover) bool { return at.Sub(p.At) > 24*time.Hour })
+	h.Crashes = slices.DeleteFunc(slices.Clone(h.Crashes), func(p pastFailover) bool { return p.isForgotten(at) })
 	h.Crashes = append(h.Crashes[max(0, len(h.Crashes)-maxFailovers+1):], pastFailover{node, at.UTC().Round(0)})
 }
 

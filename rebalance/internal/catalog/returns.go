@@ -60,13 +60,17 @@ type pastFailover struct {
 	At   time.Time `json:"at"`
 }
 
+// isForgotten reports whether the event is more than a day old, or was dated by a clock that was
+// more than a day ahead.
+func (p pastFailover) isForgotten(now time.Time) bool { return now.Sub(p.At).Abs() > 24*time.Hour }
+
 // At most maxFailovers failovers are remembered, each for a day.
 const maxFailovers = 256
 
 // ExpectReturn records that a node has been failed over automatically, and should be added back
 // when it recovers.
 func (h *Healing) ExpectReturn(pending PendingReturn) {
-	h.Past = slices.DeleteFunc(slices.Clone(h.Past), func(p pastFailover) bool { return pending.Since.Sub(p.At) > 24*time.Hour })
+	h.Past = slices.DeleteFunc(slices.Clone(h.Past), func(p pastFailover) bool { return p.isForgotten(pending.Since) })
 	pending.Earlier = 0
 	for _, p := range h.Past {
 		if p.Node == pending.Node {

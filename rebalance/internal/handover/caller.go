@@ -24,6 +24,9 @@ type request struct {
 	// IsLocked means that the caller holds the lock on the folder. A caller that can't get the lock
 	// goes on without it.
 	IsLocked bool `json:"locked,omitempty"`
+	// HasEnded means that the caller has stopped waiting. The deadline says that too, but only as long
+	// as nobody sets the clock back.
+	HasEnded bool `json:"ended,omitempty"`
 }
 
 var errLocked = errors.New("the folder is locked")
@@ -69,27 +72,29 @@ func (*memory) lock(context.Context) func() { return nil }
 
 func (*memory) hasNoCaller() bool { return false }
 
-// abandoned remembers when the agent first noticed that the process behind a [request] had died.
-// The agent tells the leader that the request ended at that time.
-type abandoned struct {
-	mu    sync.Mutex
-	id    string
-	since time.Time
+// ending remembers when the latest [request] ends by the agent's monotonic clock, so that setting the
+// machine's clock neither ends nor prolongs it.
+type ending struct {
+	mu sync.Mutex
+	// asked is the request from which at was computed.
+	asked request
+	at    time.Time
 }
 
 // deadline returns when a [request] ends or has ended. That is normally its own deadline. But if
-// the requesting process has died, for example by being killed, the request ended when the agent
+// the caller has stopped waiting or has died, the request has ended at the latest when the agent
 // first noticed that.
-func (a *abandoned) deadline(box Mailbox, asked request) time.Time {
+func (e *ending) deadline(box Mailbox, asked request) time.Time {
 	now := time.Now()
-	isGone := asked.IsLocked && now.Before(asked.Deadline) && box.hasNoCaller()
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	if isGone && a.id != asked.ID {
-		a.id, a.since = asked.ID, now
+	isOver := asked.HasEnded || (asked.IsLocked && now.Before(asked.Deadline) && box.hasNoCaller())
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	if own := now.Add(asked.Deadline.Sub(now)); asked.ID != e.asked.ID || (!asked.Deadline.Equal(e.asked.Deadline) && own.Before(e.at)) {
+		e.at = own
 	}
-	if a.id == asked.ID && a.since.Before(asked.Deadline) {
-		return a.since
+	if isOver && now.Before(e.at) {
+		e.at = now
 	}
-	return asked.Deadline
+	e.asked = asked
+	return now.Add(e.at.Sub(now)) // as the machine's clock would show it now
 }

@@ -91,7 +91,7 @@ func (c Call) Ask(ctx context.Context, box Mailbox) error {
 		ctx, cancel = context.WithTimeout(ctx, DefaultTimeout)
 		defer cancel()
 	}
-	if other := pending(box); c.yieldsTo(other.Stop) && time.Now().Before(other.Deadline) {
+	if other := pending(box); c.yieldsTo(other.Stop) && !other.HasEnded && time.Now().Before(other.Deadline) {
 		return errStoppingAnyway
 	}
 	w := waiter{Call: c, box: box}
@@ -113,7 +113,7 @@ func (c Call) Ask(ctx context.Context, box Mailbox) error {
 	}
 	// Tell the agent and the leader that we have stopped waiting, by moving the request's deadline
 	// to the present.
-	w.own.Deadline = time.Now()
+	w.own.Deadline, w.own.HasEnded = time.Now(), true
 	unended := put(box, RequestFile, w.own)
 	if err == nil {
 		// The handover has succeeded, so it doesn't matter if the write above has failed. The

@@ -146,6 +146,31 @@ func TestACallGetsItsAnswerEvenIfAnotherHasReadItFirst(t *testing.T) {
 	})
 }
 
+func TestAnEndedRequestStaysEndedAfterTheClockIsSetBack(t *testing.T) {
+	for name, isAnswered := range map[string]bool{"answered": true, "given up": false} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				r := NewRelay("")
+				result := ask(t.Context(), r)
+				if isAnswered {
+					require.NoError(t, r.Deliver(Answer{ID: r.Mark().ID, Final: true}))
+				}
+				require.Equal(t, isAnswered, <-result == nil)
+				asked, answer := get[request](r, RequestFile), get[delivery](r, AnswerFile)
+				asked.Deadline, answer.At = asked.Deadline.Add(time.Hour), answer.At.Add(time.Hour)
+				require.NoError(t, put(r, RequestFile, asked))
+				require.NoError(t, put(r, AnswerFile, answer))
+
+				r = &Relay{Mailbox: r.Mailbox} // the agent has restarted too
+				assert.Zero(t, time.Until(r.Mark().Deadline))
+				actortest.Elapse(Expiry + time.Second)
+				assert.Zero(t, r.Mark())
+				assert.NotErrorIs(t, Call{Kind: Permission}.Ask(t.Context(), r), errStoppingAnyway)
+			})
+		})
+	}
+}
+
 // A process that is killed only loses its locks.
 func TestACallForPermissionEndsWithItsCaller(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {

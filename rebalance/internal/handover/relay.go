@@ -11,13 +11,13 @@ import (
 // the leader's answers back. Its methods may be called from any goroutine.
 type Relay struct {
 	Mailbox
-	// connected is when the agent last connected to its engine, in Unix nanoseconds.
-	connected atomic.Int64
+	// connected is when the agent last connected to its engine.
+	connected atomic.Pointer[time.Time]
 	// readers counts the calls of [Relay.Mark] that are running.
 	readers atomic.Int32
 	// delivering is held while an answer is written.
 	delivering sync.Mutex
-	abandoned  abandoned
+	ending     ending
 }
 
 // NewRelay returns a [Relay] whose [Mailbox] is in the given folder of the engine, or in memory if
@@ -34,7 +34,7 @@ func NewRelay(folder string) *Relay {
 // returns a [Stop] whose deadline has already passed. r may be nil.
 func (r *Relay) EngineConnected() {
 	if r != nil {
-		r.connected.Store(time.Now().UnixNano())
+		r.connected.Store(new(time.Now()))
 	}
 }
 
@@ -59,10 +59,14 @@ func (r *Relay) Mark() (none Stop) {
 	r.reserve(RequestFile)
 	r.reserve(AnswerFile)
 	asked := pending(r)
-	asked.Deadline = r.abandoned.deadline(r, asked)
-	if asked.ID == "" || time.Since(asked.Deadline) > Expiry || asked.Deadline.UnixNano() <= r.connected.Load() {
+	if asked.ID == "" {
 		return none
 	}
+	asked.Deadline = r.ending.deadline(r, asked)
+	if connected := r.connected.Load(); time.Since(asked.Deadline) > Expiry || (connected != nil && !asked.Deadline.After(*connected)) {
+		return none
+	}
+	asked.Deadline = asked.Deadline.UTC()
 	return asked.Stop
 }
 
@@ -76,7 +80,7 @@ func pending(box Mailbox) request {
 		return asked
 	}
 	if last := get[delivery](box, AnswerFile); last.ID == asked.ID && last.Final && last.At.Before(asked.Deadline) {
-		asked.Deadline = last.At
+		asked.Deadline, asked.HasEnded = last.At, true
 	}
 	return asked
 }

@@ -98,6 +98,48 @@ func TestACleanStopIsNotFlapping(t *testing.T) {
 	c.expect(t, cluster.NodeUp, cluster.NodeFlapping)
 }
 
+func TestACleanStopWithAWrongDateHidesNoLaterCrash(t *testing.T) {
+	for name, isSeenToChange := range map[string]bool{"before this manager led": false, "under this manager": true} {
+		t.Run(name, func(t *testing.T) {
+			c := newClinic()
+			var stopped time.Time
+			reports := func() {
+				c.handleMeasurement("n1", reading{Report{Report: hoststat.Report{Time: c.now, Stopped: stopped}}, c.now, c.now})
+				c.answers()
+			}
+			if isSeenToChange {
+				c.pass(time.Minute, reports)
+			}
+			stopped = c.now.Add(time.Hour)
+			c.pass(time.Minute, reports)
+			for range 1 + loopCrashes {
+				c.handleDisconnect("n1", c.now)
+				c.pass(2*time.Second, c.refuses)
+				c.pass(10*time.Second, reports)
+			}
+			c.expect(t, cluster.NodeUp, cluster.NodeFlapping)
+			assert.NotZero(t, c.nodes["n1"].CrashingSince)
+		})
+	}
+}
+
+func TestACleanStopCountsAlthoughTheClockWasSetForwardSince(t *testing.T) {
+	c := newClinic()
+	var stopped time.Time
+	reports := func() {
+		c.handleMeasurement("n1", reading{Report{Report: hoststat.Report{Time: c.now, Stopped: stopped}}, c.now, c.now})
+		c.answers()
+	}
+	c.pass(time.Minute, reports)
+	for range 1 + loopCrashes {
+		stopped = c.now.Add(-time.Hour)
+		c.handleDisconnect("n1", c.now)
+		c.pass(2*time.Second, c.refuses)
+		c.pass(10*time.Second, reports)
+	}
+	c.expect(t, cluster.NodeUp, "")
+}
+
 func TestAShutdownIsRememberedUntilTheNodeIsUp(t *testing.T) {
 	c := newClinic()
 	for _, stopping := range []bool{true, false} {

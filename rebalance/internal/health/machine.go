@@ -84,6 +84,8 @@ type node struct {
 	restarts restartDetector
 	// stopped is when the engine last exited cleanly, as far as its agent knows.
 	stopped time.Time
+	// stopDate is the agent's date of that exit, and measured is when its last report was requested.
+	stopDate, measured time.Time
 	// shown is the last published state.
 	shown Node
 }
@@ -405,10 +407,16 @@ func (m *machine) handleMeasurement(name string, r reading) {
 		n.Machine.Stop = r.Stop
 		n.Machine.Stop.Deadline = r.asked.Add(r.Stop.Deadline.Sub(r.Time))
 	}
-	if !r.Stopped.IsZero() {
-		n.stopped = r.answered.Add(r.Stopped.Sub(r.Time))
+	// The machine's clock may have been set since it dated the stop. So only a new date counts as a
+	// stop, and that must lie between the previous report and this one.
+	if !r.Stopped.IsZero() && !r.Stopped.Equal(n.stopDate) {
+		n.stopDate, n.stopped = r.Stopped, r.answered.Add(r.Stopped.Sub(r.Time))
+		if n.stopped.Before(n.measured) || n.stopped.After(r.answered) {
+			n.stopped = n.measured
+		}
 		n.crashes.handleCleanStop(n.stopped.Add(m.frozen)) // an exit may be noticed a little later
 	}
+	n.measured = r.asked
 }
 
 // updateState updates the state of a node, and returns an effect if it has changed.

@@ -95,7 +95,7 @@ func removeStale(path string) {
 		if !IsScratch(entry.Name(), filepath.Base(path)) {
 			continue
 		}
-		if info, err := entry.Info(); err == nil && time.Since(info.ModTime()) > staleAfter {
+		if info, err := entry.Info(); err == nil && time.Since(info.ModTime()).Abs() > staleAfter { // the clock may have been set back
 			_ = os.Remove(filepath.Join(filepath.Dir(path), entry.Name()))
 		}
 	}

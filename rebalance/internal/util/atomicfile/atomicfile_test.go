@@ -69,7 +69,8 @@ func TestAFailureLeavesTheOldFileAndNothingElse(t *testing.T) {
 func TestOnlyOldScratchFilesAreRemoved(t *testing.T) {
 	onSync(t, func(string) error { return nil })
 	stale, running, foreign := "key.new-"+rand.Text(), "key.new-"+rand.Text(), "key.new-draft"
-	for name, age := range map[string]time.Duration{stale: 2 * staleAfter, running: 0, foreign: 2 * staleAfter} {
+	misdated := "key.new-" + rand.Text()
+	for name, age := range map[string]time.Duration{stale: 2 * staleAfter, misdated: -2 * staleAfter, running: 0, foreign: 2 * staleAfter} {
 		require.NoError(t, os.WriteFile(name, nil, 0o600))
 		require.NoError(t, os.Chtimes(name, time.Time{}, time.Now().Add(-age)))
 	}

@@ -4,6 +4,7 @@ import (
 	"os"
 	"path/filepath"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -27,4 +28,13 @@ func TestThisMachineIsMeasured(t *testing.T) {
 	assert.Zero(t, m.Disk(""), "the disk hangs")
 	r = New("").Report()
 	assert.Equal(t, Report{Time: r.Time}, r)
+}
+
+func TestAnErrorFromTheFutureExplainsNothing(t *testing.T) {
+	folder := t.TempDir()
+	path := filepath.Join(folder, LastErrorFile)
+	require.NoError(t, os.WriteFile(path, []byte("out of memory"), 0o600))
+	require.NotEmpty(t, New(folder).LastError())
+	require.NoError(t, os.Chtimes(path, time.Time{}, time.Now().Add(time.Hour)))
+	assert.Empty(t, New(folder).LastError())
 }
