@@ -91,9 +91,10 @@ type serviceProbe struct {
 }
 
 func newHealingCluster(b *testing.B) *healingCluster {
-	c := &healingCluster{serviceProbe: serviceProbe{
+	c := &healingCluster{
 		processCluster: &processCluster{t: b, dir: b.TempDir()}, connections: map[[2]string]*kv.Client{},
-	}, buckets: []string{bucketName}}
+		buckets: []string{bucketName},
+	}
 	c.build()
 	kept, err := store.OpenFile(c.path("store.db"))
 	require.NoError(b, err)

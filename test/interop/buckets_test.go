@@ -15,7 +15,7 @@ func TestTheSDKReadsTheSettingsOfBuckets(t *testing.T) {
 	w := newWorld(t)
 	require.NoError(t, w.cluster.CreateBucket(w.ctx, rebalance.BucketConfig{
 		Name: "carts", VBuckets: 16, Replicas: 2, QuotaBytes: 200 << 20,
-		BucketSettings: rebalance.BucketSettings{MaxTTL: "1h", MinDurability: "majority"},
+		MaxTTL: "1h", MinDurability: "majority",
 	}))
 	manager := w.connectBy("couchbase", gocb.SecurityConfig{}).Buckets()
 

@@ -285,8 +285,7 @@ func (pc *processCluster) command(args ...string) (out []byte, err error) {
 	defer cancel()
 	cmd := exec.CommandContext(ctx, pc.path("shearpin"), append(args, "--control", pc.path("c.sock"))...)
 	out, err = cmd.Output()
-	var exit *exec.ExitError
-	if errors.As(err, &exit) {
+	if exit, ok := errors.AsType[*exec.ExitError](err); ok {
 		err = fmt.Errorf("shearpin %s: %w: %s%s", strings.Join(args, " "), err, out, exit.Stderr)
 	}
 	return out, err

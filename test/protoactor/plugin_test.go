@@ -21,7 +21,7 @@ type sleeper struct {
 
 func (w *world) sleeper(journals provider) *actor.Props {
 	return actor.PropsFromProducer(func() actor.Actor {
-		s := &sleeper{account: account{onReplay: func() {}}}
+		s := &sleeper{onReplay: func() {}}
 		w.t.Cleanup(func() { // the plugin's goroutine only ends when its timer fires
 			s.Reset(0)
 			synctest.Wait()
