@@ -46,7 +46,8 @@ func disconnectFollowers(ctx context.Context, at Engine, dead []uint16) error {
 	return nil
 }
 
-// isOwnConnection reports whether a DCP connection belongs to Shearpin, which ends its streams itself.
+// isOwnConnection reports whether a DCP connection belongs to Shearpin, which ends its streams
+// itself.
 func isOwnConnection(name string) bool {
 	return strings.HasPrefix(name, "replication:") || strings.HasPrefix(name, "shearpin:")
 }

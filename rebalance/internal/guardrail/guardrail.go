@@ -9,8 +9,8 @@
 // without one. It polls the replicas' engines itself, and needs no manager, because disks that fill
 // up together may well take the managers' store with them.
 //
-// A guardrail outlives the process that has set it, so that a restart lets no writes through. Nothing
-// but such a process lifts it, short of a restart of the engine. So each process looks for
+// A guardrail outlives the process that has set it, so that a restart lets no writes through.
+// Nothing but such a process lifts it, short of a restart of the engine. So each process looks for
 // guardrails that it hasn't set, takes them over, and lifts them as soon as a disk works again.
 package guardrail
 
@@ -40,8 +40,8 @@ const (
 	// bucket workers, which have the same interval, so that they can use those polls' answers.
 	interval   = 2 * time.Second
 	checkDelay = 500 * time.Millisecond
-	// surveyInterval is the time between two searches for buckets and guardrails that another process
-	// has left on an engine.
+	// surveyInterval is the time between two searches for buckets and guardrails that another
+	// process has left on an engine.
 	surveyInterval = 30 * time.Second
 	// requestTimeout bounds each request.
 	requestTimeout = 3 * time.Second
@@ -144,8 +144,8 @@ type bucket struct {
 	name    string
 	machine machine
 	engines engines
-	// isWithoutWorker means that the engine runs the bucket for a manager, although this process has
-	// no worker for it. An agent has none from its start until a leader reaches it.
+	// isWithoutWorker means that the engine runs the bucket for a manager, although this process
+	// has no worker for it. An agent has none from its start until a leader reaches it.
 	isWithoutWorker bool
 	// mayBeSet means that the engine may have the guardrail in place.
 	mayBeSet bool

@@ -24,8 +24,8 @@ type request struct {
 	// IsLocked means that the caller holds the lock on the folder. A caller that can't get the lock
 	// goes on without it.
 	IsLocked bool `json:"locked,omitempty"`
-	// HasEnded means that the caller has stopped waiting. The deadline says that too, but only as long
-	// as nobody sets the clock back.
+	// HasEnded means that the caller has stopped waiting. The deadline says that too, but only as
+	// long as nobody sets the clock back.
 	HasEnded bool `json:"ended,omitempty"`
 }
 
@@ -72,8 +72,8 @@ func (*memory) lock(context.Context) func() { return nil }
 
 func (*memory) hasNoCaller() bool { return false }
 
-// ending remembers when the latest [request] ends by the agent's monotonic clock, so that setting the
-// machine's clock neither ends nor prolongs it.
+// ending remembers when the latest [request] ends by the agent's monotonic clock, so that setting
+// the machine's clock neither ends nor prolongs it.
 type ending struct {
 	mu sync.Mutex
 	// asked is the request from which at was computed.

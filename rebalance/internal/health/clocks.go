@@ -21,8 +21,9 @@ import (
 const (
 	// clockTimeout bounds a routine reading of a clock, which the next one can make up for.
 	clockTimeout = 3 * time.Second
-	// neededClockTimeout bounds a reading that a bucket waits for, so that even a busy engine gets its
-	// actives. A reading is uncertain by the time that it takes, which mustn't make a right clock wrong.
+	// neededClockTimeout bounds a reading that a bucket waits for, so that even a busy engine gets
+	// its actives. A reading is uncertain by the time that it takes, which mustn't make a right
+	// clock wrong.
 	neededClockTimeout = maxClockError / 2
 	// clockTick is longer than the interval at which an engine updates the time that it reports.
 	clockTick = 1500 * time.Millisecond

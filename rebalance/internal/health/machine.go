@@ -84,7 +84,8 @@ type node struct {
 	restarts restartDetector
 	// stopped is when the engine last exited cleanly, as far as its agent knows.
 	stopped time.Time
-	// stopDate is the agent's date of that exit, and measured is when its last report was requested.
+	// stopDate is the agent's date of that exit, and measured is when its last report was
+	// requested.
 	stopDate, measured time.Time
 	// shown is the last published state.
 	shown Node

@@ -33,8 +33,8 @@ type stateFile struct {
 	// It is nil if the state is only kept in memory.
 	file *os.File
 	slot slot
-	// isWriting is set during a write, which may outlast the call of [stateFile.save] that began it.
-	// isClosed tells such a write to close the file when it ends.
+	// isWriting is set during a write, which may outlast the call of [stateFile.save] that began
+	// it. isClosed tells such a write to close the file when it ends.
 	isWriting, isClosed bool
 }
 
@@ -193,8 +193,8 @@ func checksum(content []byte) string {
 	return fmt.Sprintf(" %08x\n", crc32.Checksum(content, crc32.MakeTable(crc32.Castagnoli)))
 }
 
-// save stores the leader, and returns once it is on disk. If that takes longer than [saveTimeout], it
-// fails, although the write may still succeed. Further calls fail until that write has ended.
+// save stores the leader, and returns once it is on disk. If that takes longer than [saveTimeout],
+// it fails, although the write may still succeed. Further calls fail until that write has ended.
 func (s *stateFile) save(l leader) error {
 	var err error
 	select {
@@ -257,8 +257,8 @@ func (s *stateFile) put(next slot) error {
 	return cmp.Or(err, file.Sync(), file.Close())
 }
 
-// close closes the file, so that the next agent can open it. If a write hangs, the file stays locked
-// until that has ended, because it could overwrite what the next agent writes.
+// close closes the file, so that the next agent can open it. If a write hangs, the file stays
+// locked until that has ended, because it could overwrite what the next agent writes.
 func (s *stateFile) close() error {
 	s.mu.Lock()
 	defer s.mu.Unlock()

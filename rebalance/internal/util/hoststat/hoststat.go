@@ -198,7 +198,8 @@ func (m *Meter) CreateError(since time.Time) string {
 
 func (m *Meter) readTextSince(name string, since time.Time) (text string) {
 	m.measure(func() {
-		// A date in the future is from before the clock was set back, so the file may be of any age.
+		// A date in the future is from before the clock was set back, so the file may be of any
+		// age.
 		file, err := os.Stat(filepath.Join(m.folder, name))
 		if err == nil && file.ModTime().After(since) && !file.ModTime().After(time.Now()) {
 			text = m.readText(name)
