@@ -41,6 +41,8 @@ type bucket struct {
 	undecided atomic.Int64
 	// held is the number of requests that wait for a pending copy.
 	held atomic.Int64
+	// rollbacks counts the rollbacks of the bucket's copies.
+	rollbacks atomic.Uint64
 	// uuid is the ID that CREATE_BUCKET gave this incarnation of the bucket. It isn't stored.
 	uuid string
 	// traffic means that clients may store documents.

@@ -150,6 +150,8 @@ type producer struct {
 	window atomic.Int64
 	// itemsSent counts the changes sent on all streams.
 	itemsSent atomic.Uint64
+	// received is when the consumer last sent something, in Unix milliseconds.
+	received atomic.Int64
 	// expirations means that the consumer understands EXPIRATION; others get a deletion.
 	expirations atomic.Bool
 	ready       readyList
@@ -203,6 +205,7 @@ func (p *producer) handle(f mcbp.Frame) error {
 	if p.dead {
 		return errShut
 	}
+	p.received.Store(time.Now().UnixMilli())
 	if f.IsResponse() {
 		return p.handleAnswer(f)
 	}

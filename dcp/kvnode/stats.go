@@ -278,6 +278,7 @@ func statDCP(b *bucket, s stats, args []string) mcbp.Status {
 		s.addUint("eq_dcpq:"+name.Name+":num_streams", uint64(end.streamCount()))
 		if p, ok := end.(*producer); ok {
 			s.addUint("eq_dcpq:"+name.Name+":items_sent", p.itemsSent.Load())
+			s.add("eq_dcpq:"+name.Name+":last_receive_time", fmt.Sprintf("%.3f", float64(p.received.Load())/1000))
 			p.statStreams(s, "eq_dcpq:"+name.Name+":stream_")
 		}
 	}
@@ -345,6 +346,7 @@ func statGeneral(b *bucket, s stats, _ []string) mcbp.Status {
 	s.general(b.node)
 	s.storage(b)
 	s.add("ep_degraded_mode", strconv.FormatBool(b.isDegraded()))
+	s.addUint("ep_rollback_count", b.rollbacks.Load())
 	s.addUint("ep_max_vbuckets", uint64(len(b.vbs)))
 	quota, used := uint64(b.quota.Load()), uint64(max(b.memory.Load(), 0))
 	s.addUint("ep_max_size", quota)

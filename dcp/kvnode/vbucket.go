@@ -183,12 +183,27 @@ func (v *vbucket) setState(state mcbp.VBucketState, topology []byte, transfer bo
 	}
 	if state == mcbp.VBucketActive && !transfer {
 		complete, _ := v.snapshot()
-		v.log = v.log.branch(complete)
+		if from == mcbp.VBucketDead {
+			v.log = v.log.branch(v.revivalSeqno())
+		} else {
+			v.log = v.log.branch(complete)
+		}
 		v.promotedFrom, v.promotedAt = complete, v.high
 		v.snapStart, v.snapEnd = v.high, v.high
 		v.closePassive()
 	}
 	v.endStreams(mcbp.EndStateChanged)
+}
+
+// revivalSeqno returns where the new branch begins if a dead copy is set to active. As in real
+// engines, that is the end of the last complete snapshot on disk, so a replica that has more must
+// roll back. Engines before 7.6.3 look there even in an ephemeral bucket, and find 0.
+func (v *vbucket) revivalSeqno() uint64 {
+	if v.bucket.ephemeral && v.bucket.node.opts.Version == Version72 {
+		return 0
+	}
+	complete, _ := v.persistedSnapshot()
+	return complete
 }
 
 // endStreams ends every outgoing stream. The caller holds mu.
@@ -247,6 +262,7 @@ func (v *vbucket) destroy() {
 //   - The copy has purged tombstones.
 func (v *vbucket) rollback(seqno uint64) uint64 {
 	v.endStreams(mcbp.EndRollback)
+	v.bucket.rollbacks.Add(1)
 	if v.purged > 0 {
 		seqno, v.purged = 0, 0
 	}

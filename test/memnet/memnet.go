@@ -3,6 +3,7 @@
 package memnet
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"io"
@@ -32,6 +33,8 @@ type Network struct {
 	// connection.
 	closed  map[[2]string]bool
 	stalled map[[2]string]bool
+	// rejected has the errors with which a firewall answers the attempts to connect on a route.
+	rejected map[[2]string]error
 	// slow are the routes on which the dialer receives slowly, and slowOut those on
 	// which it sends slowly.
 	slow, slowOut map[[2]string]bool
@@ -42,7 +45,7 @@ func New(seed uint64, latency time.Duration) *Network {
 	return &Network{
 		latency: latency, rng: rand.New(rand.NewPCG(seed, 1)), listeners: map[string]*listener{},
 		conns: map[*conn]struct{}{}, closed: map[[2]string]bool{}, stalled: map[[2]string]bool{},
-		slow: map[[2]string]bool{}, slowOut: map[[2]string]bool{},
+		slow: map[[2]string]bool{}, slowOut: map[[2]string]bool{}, rejected: map[[2]string]error{},
 	}
 }
 
@@ -89,9 +92,9 @@ func (n *Network) Dialer(who string) func(ctx context.Context, network, addr str
 	return func(ctx context.Context, _, addr string) (net.Conn, error) {
 		n.mu.Lock()
 		l, way := n.listeners[addr], [2]string{who, addr}
-		if l == nil || n.closed[way] {
+		if rejection := n.rejected[way]; l == nil || n.closed[way] || rejection != nil {
 			n.mu.Unlock()
-			return nil, &net.OpError{Op: "dial", Net: "memnet", Addr: address(addr), Err: syscall.ECONNREFUSED}
+			return nil, &net.OpError{Op: "dial", Net: "memnet", Addr: address(addr), Err: cmp.Or[error](rejection, syscall.ECONNREFUSED)}
 		}
 		late := n.late
 		if who == Observer {
@@ -150,6 +153,14 @@ func (n *Network) Forbid(who, addr string, forbidden bool) {
 	if forbidden {
 		n.Reset(who, addr)
 	}
+}
+
+// Reject makes new connections from who to addr fail with an error, until it is called with nil. It
+// leaves open connections alone.
+func (n *Network) Reject(who, addr string, err error) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	n.rejected[[2]string{who, addr}] = err
 }
 
 // Stall holds up all data between who and addr until it is called with stalled set to false.
