@@ -681,7 +681,7 @@ func (k *fakeKV) Manifest(context.Context) (kv.Manifest, error) {
 	return kv.Manifest{}, errDown
 }
 
-func (*fakeKV) OpenProducer(context.Context, string) (net.Conn, error) {
+func (*fakeKV) OpenDCP(context.Context, string, kv.Role) (net.Conn, error) {
 	return nil, mcbp.StatusNotSupported
 }
 

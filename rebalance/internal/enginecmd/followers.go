@@ -37,7 +37,7 @@ func disconnectFollowers(ctx context.Context, at Engine, dead []uint16) error {
 		return err
 	}
 	for _, name := range lists.Union(followers) {
-		conn, err := at.OpenProducer(ctx, name)
+		conn, err := at.OpenDCP(ctx, name, kv.Producer)
 		if err != nil {
 			return err
 		}

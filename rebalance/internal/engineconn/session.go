@@ -65,9 +65,9 @@ type KV interface {
 	Pin(ctx context.Context) (pinned KV, incarnation string, err error)
 	// Client returns the current connection.
 	Client(ctx context.Context) (*kv.Client, error)
-	// OpenProducer opens another connection to the bucket, for DCP streams. The caller must close
-	// it.
-	OpenProducer(ctx context.Context, name string) (net.Conn, error)
+	// OpenDCP opens another connection to the bucket, for DCP streams. The role is the engine's.
+	// The caller must close the connection.
+	OpenDCP(ctx context.Context, name string, role kv.Role) (net.Conn, error)
 	// Reset closes the connection, so that every call on it fails.
 	Reset()
 	Close() error
@@ -277,8 +277,8 @@ func (s sessionKV) Client(ctx context.Context) (*kv.Client, error) {
 	return s.session.Client(ctx)
 }
 
-func (s sessionKV) OpenProducer(ctx context.Context, name string) (net.Conn, error) {
-	return kv.OpenDCP(ctx, s.endpoint(), kv.DCPOpen{Bucket: s.bucket, Name: name, Role: kv.Producer})
+func (s sessionKV) OpenDCP(ctx context.Context, name string, role kv.Role) (net.Conn, error) {
+	return kv.OpenDCP(ctx, s.endpoint(), kv.DCPOpen{Bucket: s.bucket, Name: name, Role: role})
 }
 
 func (s sessionKV) Reset() { s.session.Reset() }

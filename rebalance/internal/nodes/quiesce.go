@@ -93,7 +93,7 @@ func (d *Demoter) Admit(ctx context.Context, bucket, node string, block workercm
 	for _, vb := range block.Drained {
 		if doc.Map[vb].Active() == node {
 			revive.Copies[vb] = workercmd.StoppedFrom(block.Copies[vb])
-			delete(admit.UUIDs, vb) // it gets a new one
+			delete(admit.UUIDs, vb) // it may get a new one
 		}
 	}
 	if len(revive.Copies) > 0 {

@@ -69,9 +69,18 @@ func StoppedFrom(active kv.VBucketInfo) Stopped {
 	return Stopped{UUID: active.UUID, Topology: active.Topology}
 }
 
-// Matches reports whether a copy is still stopped. One that has been active again has a new UUID.
+// Matches reports whether a copy is still stopped. One that a repair has made active has a new
+// UUID.
 func (s Stopped) Matches(now kv.VBucketInfo) bool {
 	return now.State == mcbp.VBucketDead && now.UUID == s.UUID
+}
+
+// MayHaveReplaced reports whether a copy is active, is about to be, or has been since another copy
+// was stopped. A takeover may end just as an active is stopped. The new active then continues the
+// old one's history, and may have been stopped too by now.
+func MayHaveReplaced(other, stopped kv.VBucketInfo) bool {
+	return other.State == mcbp.VBucketActive || other.State == mcbp.VBucketPending ||
+		(other.UUID == stopped.UUID && other.HighSeqno > stopped.HighSeqno)
 }
 
 // Answer is a worker's answer to any [Command]. Err is the original error with its type.
