@@ -35,9 +35,13 @@ import (
 // settings.
 func (c *Cluster) CreateBucket(ctx context.Context, config BucketConfig) error {
 	return c.do(ctx, func(ctx context.Context) error {
-		return c.control.InTurn(ctx, func(ctx context.Context) error {
+		err := c.control.InTurn(ctx, func(ctx context.Context) error {
 			return c.bucketAdmin.CreateBucket(ctx, deep.Copy(config))
 		})
+		if err == nil {
+			c.fences.Announce(ctx)
+		}
+		return err
 	})
 }
 

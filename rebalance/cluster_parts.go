@@ -150,10 +150,10 @@ func newCluster(config Config, documents *store.Buckets, connect network) *Clust
 		Send: c.nodes.Guard.SendFor(nodes.Survey), Creator: c.nodes.Creator, Health: c.health, Settings: &c.settings,
 	}
 	snapshot := orchestrator.NewSnapshot()
+	c.fences = c.newFences()
 	c.janitor = c.newJanitor(snapshot)
 	c.buckets.Findings.Lose = c.janitor.Repairer.Lose
 	c.compactor = c.newCompactor(documents)
-	c.fences = c.newFences()
 	c.control = c.newControl(snapshot)
 	c.bucketAdmin, c.nodeAdmin = c.newBucketAdmin(snapshot), c.newNodeAdmin()
 	c.control.ConfirmTTLs, c.control.RemoveNode = c.bucketAdmin.ConfirmTTLs, c.nodeAdmin.RemoveInTurn
@@ -329,8 +329,8 @@ func (c *Cluster) newJanitor(snapshot *orchestrator.Snapshot) *janitor.Janitor {
 		Demoter: n.Demoter, Engines: n.Engines, Eraser: n.Eraser, Router: c.router, Mirror: c.mirror, Unknown: n.Unknown,
 		Retirer: n.Retirer, Guard: n.Guard, Health: c.health, Needed: n.Needed(c.nodesChanged),
 		Publisher: c.publisher, Events: c.events, Ended: snapshot.JanitorEnded, Maintenance: c.maintenance,
-		Guardrail: c.guardrail,
-		Polls:     c.health.Connect != nil, // scripted networks expect only the requests that their tests cause
+		Guardrail: c.guardrail, LiftFences: c.fences.LiftOn,
+		Polls: c.health.Connect != nil, // scripted networks expect only the requests that their tests cause
 	})
 }
 

@@ -780,6 +780,7 @@ const (
 	RefusedNoMajority      = cluster.RefusedNoMajority
 	RefusedOther           = cluster.RefusedOther
 	RefusedStaleCopy       = cluster.RefusedStaleCopy
+	RefusedUnfenced        = cluster.RefusedUnfenced
 	RefusedWrongCopy       = cluster.RefusedWrongCopy
 	RetryInProgress        = cluster.RetryInProgress
 	RetryNotPending        = cluster.RetryNotPending

@@ -276,7 +276,17 @@ func (c *Client) SetClusterConfig(ctx context.Context, bucket string, epoch, rev
 
 // ClusterConfig returns the cluster map that was last set on the node.
 func (c *Client) ClusterConfig(ctx context.Context) ([]byte, error) {
-	f, err := c.request(ctx, &mcbp.Packet{Opcode: mcbp.OpGetClusterConfig})
+	return c.NewerClusterConfig(ctx, 0, 0)
+}
+
+// NewerClusterConfig is like [Client.ClusterConfig], but returns nothing unless the configuration
+// is newer than the given epoch and revision. A revision of 0 accepts any.
+func (c *Client) NewerClusterConfig(ctx context.Context, epoch, rev int64) ([]byte, error) {
+	request := &mcbp.Packet{Opcode: mcbp.OpGetClusterConfig}
+	if rev > 0 {
+		request.Extras = binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(nil, uint64(epoch)), uint64(rev))
+	}
+	f, err := c.request(ctx, request)
 	if err != nil {
 		return nil, err
 	}

@@ -489,3 +489,18 @@ func parseTopology(s string) ([][]string, error) {
 	}
 	return chains, nil
 }
+
+// DCPLastReceived returns a value for each DCP connection on which the node is the producer of the
+// selected bucket, by the connection's name. The value changes whenever the consumer sends
+// something, for example its answer to a NOOP.
+func (c *Client) DCPLastReceived(ctx context.Context) (map[string]string, error) {
+	received := map[string]string{}
+	request := &mcbp.Packet{Opcode: mcbp.OpStat, Key: []byte("dcp"), Datatype: mcbp.DatatypeJSON, Value: []byte(`{"stream_format":"skip"}`)}
+	err := c.stats(ctx, request, func(key, value string) error {
+		if name, ok := strings.CutSuffix(strings.TrimPrefix(key, "eq_dcpq:"), ":last_receive_time"); ok {
+			received[strings.Clone(name)] = strings.Clone(value)
+		}
+		return nil
+	})
+	return received, err
+}

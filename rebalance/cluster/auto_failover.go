@@ -77,6 +77,9 @@ type AutoFailover struct {
 	Count int `json:"count,omitempty"`
 	// Rebuild is nil unless replicas are waiting to be rebuilt, or are being rebuilt.
 	Rebuild *Rebuild `json:"rebuild,omitempty"`
+	// Unfenced lists the nodes whose agents haven't confirmed that their fences are on. Such a node
+	// isn't failed over automatically while it can't be reached: see [RefusedUnfenced].
+	Unfenced []string `json:"unfenced,omitempty"`
 	// Warning has a line for each setting that won't have its expected effect in this cluster. Only
 	// rebalance.Cluster.AutoFailover fills it in; in a [Status], it is always empty.
 	Warning string `json:"warning,omitempty"`
@@ -192,6 +195,9 @@ const (
 	RefusedWrongCopy AutoFailoverRefusal = "wrong_copy"
 	// RefusedCopiesSilent means that nodes with the remaining copies don't answer.
 	RefusedCopiesSilent AutoFailoverRefusal = "copies_silent"
+	// RefusedUnfenced means that a node can't be reached, and may still be serving clients. Its
+	// agent hasn't confirmed the order to stop the node's actives when the node is cut off.
+	RefusedUnfenced AutoFailoverRefusal = "unfenced"
 	// RefusedBusy means that another operation is running: a failover, a membership change, or a
 	// rebalance that may not be stopped.
 	RefusedBusy AutoFailoverRefusal = "busy"

@@ -7,7 +7,9 @@ import (
 	"time"
 
 	"github.com/shearpin/shearpin/rebalance/client"
+	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/console"
+	"github.com/shearpin/shearpin/rebalance/internal/util/printable"
 )
 
 // maintenanceCommand manages maintenance windows, in which the manager takes no automatic action.
@@ -46,5 +48,16 @@ func (c *maintenanceOnCommand) run(s streams) int {
 }
 
 func (c *maintenanceOffCommand) run(s streams) int {
-	return call(&c.managerFlags, s, (*client.Client).EndMaintenance, (*console.Console).Maintenance)
+	var auto cluster.AutoFailover
+	exit := call(&c.managerFlags, s, func(api *client.Client, ctx context.Context) (window client.Maintenance, err error) {
+		if window, err = api.EndMaintenance(ctx); err == nil {
+			auto, err = api.AutoFailover(ctx)
+		}
+		return window, err
+	}, (*console.Console).Maintenance)
+	for _, node := range auto.Unfenced {
+		fmt.Fprintf(s.err, "warning: the agent of %s hasn't confirmed that the window has ended, so it won't fence its node. "+
+			"While it can't be reached, %[1]s isn't failed over automatically before the window's planned end\n", printable.Line(node))
+	}
+	return exit
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"reflect"
 	"slices"
 	"time"
@@ -35,6 +36,7 @@ const (
 //     perhaps with consent to a loss. Its nodes stay failed over until they are added back.
 //   - Discarded and each member's DiscardDiverged were consent to delete the copies of that time,
 //     not those that have diverged since.
+//   - Fences may promise more than the agents do by now. They confirm their fences again.
 //   - Each member's Drained may be from an earlier failover than the member's last.
 //   - Restoring and RestoreBegan would advise and allow restoring a backup into buckets that are in
 //     use by now.
@@ -102,6 +104,9 @@ type ClusterDocument struct {
 	RestoreBegan   time.Time              `json:"restore_began,omitzero"`
 	RollingRestart cluster.RollingRestart `json:"rolling_restart,omitzero"`
 	Replacement    cluster.Replacement    `json:"replacement,omitzero"`
+	// Fences has an entry for each member: see package fence. It is nil if the last leader had
+	// release 1.4, which drops this field.
+	Fences map[string]Fence `json:"fences,omitempty"`
 }
 
 // AfterRestore clears the fields that are unsafe to act on after the store has been restored from a
@@ -113,6 +118,12 @@ func (d *ClusterDocument) AfterRestore() {
 	for i := range d.Members {
 		d.Discard(i, false)
 		d.Members[i].Drained = false
+	}
+	if d.Fences != nil { // the agents may have had other orders since
+		d.Fences = maps.Clone(d.Fences)
+		for node := range d.Fences {
+			d.Fences[node] = Fence{}
+		}
 	}
 }
 

@@ -5,10 +5,11 @@ import (
 	"time"
 
 	"github.com/shearpin/shearpin/dcp/kv"
-	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/catalog"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/wire"
 	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
+	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
@@ -24,9 +25,9 @@ type policy struct {
 	active, expected []wire.DirectoryNode
 	// halfIsEnough means that etcd elects the leader, so that half of the nodes are a majority.
 	halfIsEnough bool
-	// maintenance is what is left of the maintenance window.
-	maintenance time.Duration
-	buckets     []store.BucketDoc
+	// windowEnd is the planned end of the maintenance window, or zero if none is open.
+	windowEnd, now time.Time
+	buckets        []store.BucketDoc
 }
 
 // pauseStep is the precision with which agents learn when a maintenance window ends. Each step
@@ -39,7 +40,7 @@ func (p policy) arm() wire.Arm {
 	if p.halfIsEnough {
 		fewestNodes = 2
 	}
-	order := wire.Arm{Nodes: p.active, After: p.settings.After.Duration(), Pause: p.maintenance.Truncate(pauseStep)}
+	order := wire.Arm{Nodes: p.active, After: p.settings.After.Duration(), Pause: max(p.windowEnd.Sub(p.now), 0).Truncate(pauseStep)}
 	// A node that returns can make a failover possible. But absent nodes are silent, so they must
 	// not outvote the active ones. A sole active node has no replica that could take over.
 	if missing := fewestNodes - len(p.active); missing > 0 && len(p.active) > 1 {
@@ -56,6 +57,14 @@ func (p policy) arm() wire.Arm {
 	return order
 }
 
+// fence returns the fence of an agent that has the order from [policy.arm].
+func (p policy) fence() catalog.Fence {
+	if buckets := p.arm().Buckets; len(buckets) > 0 {
+		return catalog.Fence{Buckets: buckets, From: p.windowEnd}
+	}
+	return catalog.Fence{}
+}
+
 func hasReplicas(chains vbmap.Map) bool {
 	return slices.ContainsFunc(chains, func(c vbmap.Chain) bool { return len(c) > 1 })
 }
@@ -70,11 +79,12 @@ type fenced struct {
 	copies map[string]map[uint16]kv.VBucketInfo
 }
 
-// witnesses returns the other nodes that could have an active of which the map doesn't know. A
-// failover stores the map before it promotes a copy, so normally there are none.
+// witnesses returns the nodes whose copies must be compared, because one of them could have an
+// active of which the map doesn't know. A failover stores the map before it promotes a copy, so
+// normally there are none.
 func (f fenced) witnesses() []string {
 	if f.isHeld || f.doc.Target != nil {
-		return lists.Exclude(f.doc.Servers, f.node)
+		return lists.Union(f.doc.Servers, []string{f.node})
 	}
 	return nil
 }
@@ -88,7 +98,7 @@ func (f fenced) lift() (order wire.Lift) {
 		}
 		switch {
 		case f.isHeld:
-			if f.haveNoActive(vb, f.witnesses()...) {
+			if f.haveNoActive(vb, lists.Exclude(f.doc.Servers, f.node)...) {
 				order.Active = append(order.Active, vb)
 			}
 		case chain.Active() == f.node:
@@ -102,12 +112,12 @@ func (f fenced) lift() (order wire.Lift) {
 	return order
 }
 
-// haveNoActive reports whether all the given nodes have shown that their copies of a vbucket aren't
-// active, and aren't about to be.
+// haveNoActive reports whether all the given nodes have shown that their copies of a vbucket
+// haven't replaced the fenced one, and aren't about to.
 func (f fenced) haveNoActive(vb uint16, nodes ...string) bool {
+	own, hasOwn := f.copies[f.node]
 	return !slices.ContainsFunc(nodes, func(node string) bool {
 		copies, answered := f.copies[node]
-		state := copies[vb].State
-		return node != vbmap.Undefined && (!answered || state == mcbp.VBucketActive || state == mcbp.VBucketPending)
+		return node != vbmap.Undefined && (!answered || !hasOwn || workercmd.MayHaveReplaced(copies[vb], own[vb]))
 	})
 }

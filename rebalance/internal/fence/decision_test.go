@@ -36,7 +36,7 @@ func TestTheFenceIsOnlyArmedIfAFailoverIsPossible(t *testing.T) {
 			func(p *policy) { p.active, p.expected = all[:2], []wire.DirectoryNode{all[2], {Name: "n3"}} }, armed(all, 0),
 		},
 		"no bucket has replicas": {func(p *policy) { p.buckets = p.buckets[:1] }, wire.Arm{}},
-		"a maintenance window":   {func(p *policy) { p.maintenance = 65 * time.Second }, armed(all, time.Minute)},
+		"a maintenance window":   {func(p *policy) { p.windowEnd = p.now.Add(65 * time.Second) }, armed(all, time.Minute)},
 	} {
 		p := policy{
 			settings: cluster.AutoFailoverSettings{Mode: cluster.AutoFailoverOn, After: 15}, active: all,
@@ -64,6 +64,7 @@ func TestAFenceIsOnlyLiftedIfNoOtherCopyCanBeActive(t *testing.T) {
 		"a move hasn't begun":                 {own, other, false, replica, lifted},
 		"a takeover has begun":                {own, other, false, pending, stays},
 		"a takeover has ended":                {own, other, false, active, stays},
+		"the new active has been stopped":     {own, other, false, new(mcbp.VBucketDead), stays},
 		"the new active doesn't answer":       {own, other, false, nil, stays},
 		"the node may have taken over":        {other, own, false, replica, stays},
 		"held, and nobody else is active":     {other, nil, true, replica, lifted},
@@ -75,8 +76,11 @@ func TestAFenceIsOnlyLiftedIfNoOtherCopyCanBeActive(t *testing.T) {
 			f.doc.Target = vbmap.Map{c.target}
 		}
 		if c.onN1 != nil {
-			assert.Equal(t, []string{"n1"}, f.witnesses(), name)
-			f.copies = map[string]map[uint16]kv.VBucketInfo{"n1": {0: {State: *c.onN1}}}
+			assert.Equal(t, []string{"n0", "n1"}, f.witnesses(), name)
+			f.copies = map[string]map[uint16]kv.VBucketInfo{"n0": {0: {HighSeqno: 5}}, "n1": {0: {State: *c.onN1, HighSeqno: 5}}}
+			if *c.onN1 == mcbp.VBucketDead {
+				f.copies["n1"][0] = kv.VBucketInfo{State: mcbp.VBucketDead, HighSeqno: 6}
+			}
 		}
 		assert.Equal(t, map[string]wire.Lift{lifted: {Active: []uint16{0}}, replaced: {Replaced: []uint16{0}}}[c.want], f.lift(), name)
 	}

@@ -6,16 +6,23 @@
 // possible. When a fenced node is reachable again, the leader lifts the fence from the vbuckets
 // that haven't been failed over. While no manager leads, the agent does that itself if it can.
 //
+// The store says which fence each agent has confirmed. Package healing fails no unreachable node
+// over without that, because the node might go on serving.
+//
 // Lifting a fence only undoes it, and needs no epoch. So it doesn't wait for the orchestrator, and
 // also happens while the janitor may not run: in a maintenance window, during a rebalance, and in a
 // bucket that is held.
 package fence
 
 import (
+	"cmp"
 	"context"
+	"errors"
 	"log/slog"
 	"maps"
+	"reflect"
 	"slices"
+	"sync/atomic"
 	"time"
 
 	"github.com/shearpin/shearpin/actors"
@@ -28,7 +35,6 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/nodes"
 	"github.com/shearpin/shearpin/rebalance/internal/remote"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/wire"
-	"github.com/shearpin/shearpin/rebalance/internal/settings"
 	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 	"github.com/shearpin/shearpin/rebalance/internal/util/timing"
 )
@@ -61,8 +67,15 @@ type Keeper struct {
 	Guard  *nodes.Guard
 	Log    *slog.Logger
 
-	// arming keeps an older order from replacing a newer one.
+	// arming keeps an older order from replacing a newer one, and guards the next three fields.
 	arming enginecmd.KeyedLock
+	// order is the latest order, and wanted is the fence that it gives. Orders also change with the
+	// nodes' addresses and the time, so since is the revision of the first order for that fence.
+	order  wire.Arm
+	wanted catalog.Fence
+	since  uint64
+	// unfenced is the result of [Keeper.Unfenced].
+	unfenced atomic.Pointer[[]string]
 }
 
 // Process returns the process that does the keeper's work.
@@ -89,8 +102,8 @@ func (p *process) HandleInfo(c *actors.Context, msg any) error {
 	case pollDue:
 		now := c.Clock().Now()
 		c.SendAfter(timing.NextTick(now, pollInterval, 0).Sub(now), pollDue{})
-		if _, err := p.arm(c.Ctx(), now); err != nil {
-			p.Log.Warn("buckets_unreadable", "err", err)
+		if err := p.arm(c.Ctx(), now); err != nil && c.Ctx().Err() == nil {
+			p.Log.Warn("fence_order_late", "err", err)
 		}
 		if fenced := p.Agents.Fenced(); len(fenced) > 0 && !p.isLifting {
 			p.isLifting = true
@@ -107,48 +120,102 @@ func (p *process) HandleInfo(c *actors.Context, msg any) error {
 	return nil
 }
 
-// Announce must be called after a change that may have turned the fences off. It returns once the
-// connected agents know of the change, because the caller may go on to stop the manager. The change
-// has been made either way, so a failure is only logged, and the next poll tries again.
+// Announce must be called after a change that may have turned the fences on or off. It returns once
+// the connected agents know of the change, and the store knows that they do, because the caller may
+// go on to stop the manager or a machine. The change has been made either way, so a failure is only
+// logged, and the next poll tries again.
 func (k *Keeper) Announce(ctx context.Context) {
-	ctx, cancel := context.WithTimeout(ctx, announceTimeout)
-	defer cancel()
-	order, err := k.arm(ctx, time.Now())
+	err := k.arm(ctx, time.Now())
 	if err == nil {
-		err = k.Agents.SendArm(ctx, order)
+		sending, cancel := context.WithTimeout(ctx, announceTimeout)
+		defer cancel()
+		err = errors.Join(k.Agents.SendArms(sending), k.arm(ctx, time.Now()))
 	}
 	if err != nil {
 		k.Log.Warn("fence_order_late", "err", err)
 	}
 }
 
-// arm works out the order for the agents, and queues it for them.
-func (k *Keeper) arm(ctx context.Context, now time.Time) (order wire.Arm, err error) {
+// Unfenced returns the active members whose fences should be on, but whose agents haven't confirmed
+// that.
+func (k *Keeper) Unfenced() []string { return *cmp.Or(k.unfenced.Load(), new([]string)) }
+
+// arm works out the order for the agents, updates their records in the store, and queues the order
+// for them.
+func (k *Keeper) arm(ctx context.Context, now time.Time) error {
+	ctx, cancel := context.WithTimeout(ctx, catalog.RecordLimit)
+	defer cancel()
 	done, err := k.arming.Take(ctx, "", "")
 	if err != nil {
-		return order, err
+		return err
 	}
 	defer done()
-	p := policy{settings: k.AutoFailover(), halfIsEnough: k.Shared}
-	if p.settings.Mode == cluster.AutoFailoverOn && k.Members.AllWithAgents() {
-		if p.buckets, err = k.Buckets.List(ctx); err != nil {
-			return order, err
+	p, err := k.readPolicy(ctx, now)
+	if err != nil {
+		return err
+	}
+	order, wanted := p.arm(), p.fence()
+	isNew := !isSame(wanted, k.wanted) || k.since == 0
+	if order.Revision = k.order.Revision; isNew || !reflect.DeepEqual(order, k.order) {
+		order.Revision++
+	}
+	if k.order = order; isNew {
+		k.wanted, k.since = wanted, order.Revision
+	}
+	err = k.record(ctx)
+	var unfenced []string
+	records := k.Members.Latest().Fences
+	for _, m := range k.Members.Latest().Members {
+		if keepsPromise(wanted, records[m.Name], now) {
+			k.Agents.Arm(m.Name, order)
+		}
+		isMissing := func(bucket string) bool { return wanted.Covers(bucket, now) && !records[m.Name].Covers(bucket, now) }
+		if !isNew && m.Membership == cluster.Active && slices.ContainsFunc(wanted.Buckets, isMissing) {
+			unfenced = append(unfenced, m.Name)
 		}
 	}
-	active := settings.NamesOf(k.Members.Active())
+	k.unfenced.Store(&unfenced)
+	return err
+}
+
+func (k *Keeper) readPolicy(ctx context.Context, now time.Time) (p policy, err error) {
+	p = policy{settings: k.AutoFailover(), halfIsEnough: k.Shared, now: now}
+	if p.settings.Mode == cluster.AutoFailoverOn && k.Members.AllWithAgents() {
+		if p.buckets, err = k.Buckets.List(ctx); err != nil {
+			return p, err
+		}
+	}
 	for _, n := range k.Members.Directory().Nodes {
-		if slices.Contains(active, n.Name) {
+		member, _ := k.Members.Member(n.Name)
+		if n.Agent = member.Agent; member.Membership == cluster.Active {
 			p.active = append(p.active, n)
 		} else if k.Members.Latest().Healing.Expects(n.Name) {
 			p.expected = append(p.expected, n)
 		}
 	}
 	if window := k.Maintenance.Now(); window != nil {
-		p.maintenance = window.Until.Sub(now)
+		p.windowEnd = window.Until
 	}
-	order = p.arm()
-	k.Agents.Arm(order)
-	return order, nil
+	return p, nil
+}
+
+// record stores what is known about the agents' fences, if that has changed.
+func (k *Keeper) record(ctx context.Context) error {
+	var agents []agent
+	for _, m := range k.Members.Latest().Members {
+		if peer, hasAgent := k.Agents.Peer(m.Name); hasAgent {
+			agents = append(agents, agent{m.Name, peer.State == remote.Connected, k.Agents.Armed(m.Name) >= k.since})
+		}
+	}
+	stored := k.Members.Latest().Fences
+	next := nextRecords(stored, k.wanted, agents)
+	if maps.EqualFunc(next, stored, isSame) {
+		return nil
+	}
+	return k.Members.Change(ctx, func(doc *catalog.ClusterDocument) error {
+		doc.Fences = next
+		return nil
+	})
 }
 
 // liftAll takes the fenced nodes by bucket, and lifts their fences. It skips a node that counts as
@@ -168,16 +235,23 @@ func (k *Keeper) Lift(ctx context.Context, bucket string) error {
 	return k.lift(ctx, bucket, k.Agents.Fenced()[bucket])
 }
 
+// LiftOn is like [Keeper.Lift] for the given nodes, whether or not they have reported a fence yet.
+// It returns those that have agents.
+func (k *Keeper) LiftOn(ctx context.Context, bucket string, names []string) (asked []string, err error) {
+	asked = lists.Keep(names, func(node string) bool { _, hasAgent := k.Agents.Peer(node); return hasAgent })
+	return asked, k.lift(ctx, bucket, asked)
+}
+
 func (k *Keeper) lift(ctx context.Context, bucket string, names []string) error {
 	ctx, cancel := context.WithTimeout(ctx, liftTimeout)
 	defer cancel()
 	_, err := engineconn.OnNodes(names, "lifting the fence", func(node string) (struct{}, error) {
-		return struct{}{}, k.liftOn(ctx, bucket, node)
+		return struct{}{}, k.liftFrom(ctx, bucket, node)
 	})
 	return err
 }
 
-func (k *Keeper) liftOn(ctx context.Context, bucket, node string) (err error) {
+func (k *Keeper) liftFrom(ctx context.Context, bucket, node string) (err error) {
 	// Look for a failover before reading the map. One that begins later makes the agent refuse.
 	if running := k.Members.Latest().Failover; running != nil && slices.Contains(running.Nodes, node) {
 		return nil

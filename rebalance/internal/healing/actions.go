@@ -76,6 +76,9 @@ func (s *Service) check(ctx context.Context, a *attempt, p plan, forecast bool) 
 	for bucket, why := range refused {
 		refused[bucket] = s.withSeqnos(ctx, a, why)
 	}
+	if err == nil && (len(refused) == 0 || len(refused) < len(p.scope)) {
+		err = s.probeAgain(ctx, &a.basis, p)
+	}
 	return refused, err
 }
 

@@ -3,19 +3,16 @@ package healing
 import (
 	"context"
 	"fmt"
-	"maps"
 	"slices"
 	"time"
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
-	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 	"github.com/shearpin/shearpin/rebalance/internal/findings"
 	"github.com/shearpin/shearpin/rebalance/internal/nodes"
 	"github.com/shearpin/shearpin/rebalance/internal/orchestrator"
 	"github.com/shearpin/shearpin/rebalance/internal/remote"
 	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
-	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
 // gatherFacts collects the [facts] about the cluster without querying any node. The [goal] may be
@@ -27,7 +24,7 @@ func (s *Service) gatherFacts(ctx context.Context, now time.Time, g *goal) (*fac
 		Maintenance: s.Maintenance.On(), Restarting: doc.RollingRestart.Unfinished, Replacing: doc.Replacement.Unfinished,
 		HalfIsEnough: s.Shared, Frozen: s.Limits.Frozen,
 		State: view.State, Retry: view.RetryKind, Dates: s.latestDecision().Dates.next(&doc.Healing, now), Saved: doc.Saved,
-		WithOldCopies: doc.RejoiningNodes(),
+		WithOldCopies: doc.RejoiningNodes(), Fences: doc.Fences,
 	}
 	if view.Running != nil {
 		f.Run = view.Running.Kind
@@ -194,33 +191,4 @@ func (f *facts) replicaWitnesses(name string) (replicaWitnesses []string) {
 		}
 	}
 	return replicaWitnesses
-}
-
-// To check whether an engine is down, [Service.probe] asks other nodes' agents to contact it. The
-// constant probers is how many agents are asked at a time, and probeTimeout is how long each such
-// group has to answer.
-const (
-	probers      = 3
-	probeTimeout = 3 * time.Second
-)
-
-// probe asks other agents to contact a node's engine, and returns the agents that could not reach
-// it. It returns nil if any agent could reach the engine, or if no agent has answered.
-func (s *Service) probe(ctx context.Context, name string, agents []string) []string {
-	for some := range slices.Chunk(agents, probers) {
-		gone, failed := engineconn.Each(some, func(agent string) (bool, error) {
-			return workercmd.WithTimeout(ctx, probeTimeout, func(ctx context.Context) (bool, error) {
-				return s.Agents.Probe(ctx, agent, name)
-			})
-		})
-		switch {
-		case len(gone) == 0:
-			s.Log.With("part", Name).Debug("no_witness", "node", name, "err", failed)
-		case slices.Contains(slices.Collect(maps.Values(gone)), false):
-			return nil
-		default:
-			return slices.Sorted(maps.Keys(gone))
-		}
-	}
-	return nil
 }

@@ -100,6 +100,8 @@ func (f *facts) remedy(d *cluster.AutoFailoverDecision) string {
 		return "Start " + advice.And(d.Nodes) + ", fail over by hand, or raise max_nodes or reset the count"
 	case cluster.RefusedNoMajority:
 		return "Check the manager's network, and start the nodes that are down"
+	case cluster.RefusedUnfenced:
+		return "Check the network to " + advice.And(d.Nodes) + ", or make sure that the engine is stopped, and fail over by hand"
 	case cluster.RefusedBusy:
 		return "Wait for the running operation, or stop it"
 	}

@@ -6,6 +6,7 @@ import (
 	"reflect"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/advice"
@@ -13,6 +14,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/failover"
 	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 	"github.com/shearpin/shearpin/rebalance/store"
+	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
 // A failover is decided bucket by bucket. A node is failed over if that is safe for at least one of
@@ -53,7 +55,7 @@ func (f *facts) plan(nodes []string, refused map[string]error) plan {
 		part := failover.Part{Nodes: lists.Exclude(lists.Union(leaving, f.FailedOver), spared...)}
 		part.Emptied = slices.Contains(f.Ephemeral, doc.Name) &&
 			!slices.ContainsFunc(part.Nodes, func(name string) bool { return catalog.Needs(doc, name) && !f.member(name).Exited })
-		if err := cmp.Or(f.otherCopies(doc, leaving, part), refused[doc.Name]); err != nil {
+		if err := cmp.Or(f.otherCopies(doc, leaving, part), f.unfenced(doc, leaving), refused[doc.Name]); err != nil {
 			p.waiting[doc.Name], awaited = err, lists.Union(awaited, leaving)
 		} else {
 			p.scope[doc.Name], left = part, lists.Union(left, leaving)
@@ -62,6 +64,8 @@ func (f *facts) plan(nodes []string, refused map[string]error) plan {
 	p.nodes = lists.Exclude(nodes, lists.Exclude(awaited, left...)...)
 	return p
 }
+
+func (p plan) buckets() []string { return slices.Sorted(maps.Keys(p.scope)) }
 
 // refusal returns why no node can be failed over, or nil.
 func (p plan) refusal() error {
@@ -115,6 +119,27 @@ func (f *facts) otherCopies(doc store.BucketDoc, nodes []string, part failover.P
 	return nil
 }
 
+// unfenced returns an error if one of the given nodes might go on serving a bucket after its
+// failover: it can't be told to stop, and its agent isn't known to fence it.
+func (f *facts) unfenced(doc store.BucketDoc, nodes []string) error {
+	if f.Fences == nil || f.Settings.Mode != cluster.AutoFailoverOn { // the fences would be on if the mode were
+		return nil
+	}
+	for _, name := range lists.Exclude(nodes, f.Unfinished...) {
+		n, fence := f.member(name), f.Fences[name]
+		isActive := slices.ContainsFunc(doc.Map, func(c vbmap.Chain) bool { return c.Active() == name })
+		switch {
+		case !isActive, !n.isUnreachable(), n.WasRefused, fence.Covers(doc.Name, f.At):
+		case fence.Covers(doc.Name, fence.From):
+			return refuse(cluster.RefusedUnfenced, "%s may still be serving: its agent hasn't confirmed that the maintenance window has "+
+				"ended, so it only fences the node from %s on", name, fence.From.UTC().Format(time.RFC3339))
+		default:
+			return refuse(cluster.RefusedUnfenced, "%s may still be serving: its agent hasn't confirmed that its fence is on", name)
+		}
+	}
+	return nil
+}
+
 // waitingBuckets maps bucket names to the reason why each bucket can't be failed over.
 type waitingBuckets map[string]error
 
@@ -124,8 +149,8 @@ func (w waitingBuckets) names() []string { return slices.Sorted(maps.Keys(w)) }
 // refusal as a whole gives the one that comes first in this list.
 var precedence = []cluster.AutoFailoverRefusal{
 	cluster.RefusedNoCopy, cluster.RefusedFull, cluster.RefusedCopiesSilent, cluster.RefusedIncompleteCopy, cluster.RefusedStaleCopy,
-	cluster.RefusedDurableMajority, cluster.RefusedConflict, cluster.RefusedWrongCopy, cluster.RefusedBusy,
-	cluster.RefusedOther,
+	cluster.RefusedDurableMajority, cluster.RefusedConflict, cluster.RefusedWrongCopy, cluster.RefusedUnfenced,
+	cluster.RefusedBusy, cluster.RefusedOther,
 }
 
 // Unwrap returns the reason that takes precedence.

@@ -2,9 +2,12 @@ package healing
 
 import (
 	"cmp"
+	"maps"
 	"slices"
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/remote/wire"
+	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 )
 
 // probes has a [probe] for each node whose agent is unresponsive, unless enough nodes replicate
@@ -47,13 +50,30 @@ func (p *probes) findWitnesses(f *facts) (start []probeOrder) {
 		f.Nodes[i].Witnesses = probe.witnesses
 		if !probe.running {
 			probe.running = true
-			start = append(start, probeOrder{
-				probe, n.Name, f.names(func(other node) bool { return other.Connected && other.Name != n.Name }),
-			})
+			start = append(start, probeOrder{probe, n.Name, f.probers(n.Name)})
 		}
 	}
 	*p = next
 	return start
+}
+
+// probers returns the nodes whose agents can be asked about a node.
+func (f *facts) probers(name string) []string {
+	return f.names(func(other node) bool { return other.Connected && other.Name != name })
+}
+
+// witnessesAmong returns the agents that couldn't reach an engine, if they are more than half of
+// those that have answered. That is also when the engine's own agent fences it.
+func witnessesAmong(answers map[string]wire.Probed) []string {
+	witnesses := lists.Keep(slices.Sorted(maps.Keys(answers)), func(agent string) bool { return answers[agent].Gone })
+	if 2*len(witnesses) <= len(answers) {
+		return nil
+	}
+	return witnesses
+}
+
+func isSeenServing(answers map[string]wire.Probed) bool {
+	return slices.ContainsFunc(slices.Collect(maps.Values(answers)), func(a wire.Probed) bool { return a.Serves })
 }
 
 // recordWitnesses records the agents that could not reach the engine, and reports whether they

@@ -15,6 +15,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/janitor"
 	"github.com/shearpin/shearpin/rebalance/internal/orchestrator"
 	"github.com/shearpin/shearpin/rebalance/internal/rebalancer"
+	"github.com/shearpin/shearpin/rebalance/internal/remote/wire"
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
@@ -238,7 +239,9 @@ func (p *process) heal(c *actors.Context, f *facts) *decision {
 		p.machine = machine{checking: p.machine.checking}
 	} else {
 		for _, order := range p.probes.findWitnesses(f) {
-			c.Go(func(ctx context.Context) any { return probed{order.probe, p.probe(ctx, order.node, order.agents)} })
+			c.Go(func(ctx context.Context) any {
+				return probed{order.probe, witnessesAmong(p.probe(ctx, wire.Probe{Node: order.node}, order.agents))}
+			})
 		}
 		f.Evacuates = p.memory.running[diskStep] != nil
 		if nodes := p.machine.observe(f); nodes != nil {

@@ -96,6 +96,10 @@ type facts struct {
 	// deleted.
 	Saved []cluster.SavedChanges
 
+	// Fences has the fence that each node's agent has confirmed. It is nil if that is unknown, and
+	// the fences then count as on.
+	Fences map[string]catalog.Fence
+
 	Maintenance bool
 	// Restarting means that a rolling restart of the nodes has begun, and hasn't finished.
 	// Replacing means the same for an operation that replaces the cluster's machines.
@@ -156,6 +160,11 @@ func (n node) isSuspect() bool {
 // must confirm the outage, because the fault may be in the manager's network.
 func (n node) isDown() bool {
 	return n.isSuspect() && (n.Problem != cluster.NodeNoAgent || len(n.Witnesses) > 0)
+}
+
+// isUnreachable reports whether a node is down, and can't be told to stop serving.
+func (n node) isUnreachable() bool {
+	return n.Silent() && (!n.Connected || n.Problem == cluster.NodeNoAgent)
 }
 
 // isInCrashLoop reports whether the node's engine keeps crashing soon after each start. Its

@@ -179,7 +179,7 @@ func (s *Service) Status() cluster.AutoFailover {
 		return cluster.AutoFailover{Mode: auto.Mode}
 	}
 	healing := s.Members.Latest().Healing
-	auto.Decision, auto.Count = s.decision.Load(), healing.Count
+	auto.Decision, auto.Count, auto.Unfenced = s.decision.Load(), healing.Count, s.Fences.Unfenced()
 	f := facts{Settings: auto.AutoFailoverSettings, Healing: healing, Dates: s.latestDecision().Dates.next(&healing, time.Now())}
 	if at := f.rebuildAt(); !at.IsZero() {
 		run := s.Snapshot().Running

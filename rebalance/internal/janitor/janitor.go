@@ -62,6 +62,8 @@ type Parts struct {
 	// Maintenance tells whether a maintenance window is open. The janitor postpones the reloading
 	// of buckets until the window has ended.
 	Maintenance *catalog.MaintenanceWindow
+	// LiftFences is as in [repair.Env].
+	LiftFences func(ctx context.Context, bucket string, nodes []string) (asked []string, err error)
 	// Polls enables the periodic polls that check whether replicas keep up, independently of the
 	// janitor's runs.
 	Polls bool
@@ -98,6 +100,7 @@ func New(parts *Parts) *Janitor {
 		HandedOver: func(bucket string) []string { return parts.Members.Latest().Healing.HandedOver(bucket) },
 		Polled:     j.recordPersistence,
 		Health:     parts.Health,
+		LiftFences: parts.LiftFences,
 		MayBeEphemeral: func(ctx context.Context, bucket string) bool {
 			config, err := parts.Creator.Config(ctx, bucket)
 			return err != nil || config.Kind == cluster.Ephemeral // a wrong guess only costs some reads

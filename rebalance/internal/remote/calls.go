@@ -31,10 +31,9 @@ func (ag *Agents) callIfConnected(ctx context.Context, node, request string, arg
 
 // Probe asks the agent of witness to connect to the engine of node, and reports whether
 // that engine is gone.
-func (ag *Agents) Probe(ctx context.Context, witness, node string) (gone bool, err error) {
-	var answer wire.Probed
-	err = ag.callIfConnected(ctx, witness, wire.ProbeRequest, wire.Probe{Node: node}, &answer)
-	return answer.Gone, err
+func (ag *Agents) Probe(ctx context.Context, witness string, question wire.Probe) (answer wire.Probed, err error) {
+	err = ag.callIfConnected(ctx, witness, wire.ProbeRequest, question, &answer)
+	return answer, err
 }
 
 // AnswerStop tells a node's agent how the leading manager has answered the node's request for a

@@ -7,26 +7,49 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/remote/wire"
 )
 
-// Arm tells all agents when to fence their nodes.
-func (ag *Agents) Arm(order wire.Arm) {
-	for _, p := range ag.all() {
+// Arm tells a node's agent when to fence the node.
+func (ag *Agents) Arm(node string, order wire.Arm) {
+	if p := ag.peer(node); p != nil {
 		p.updates.change(updateKey{request: wire.ArmRequest}, order)
 	}
 }
 
-// SendArm gives an order from [Agents.Arm] to the connected agents now, and waits until they
-// have it.
-func (ag *Agents) SendArm(ctx context.Context, order wire.Arm) error {
+// Armed returns the highest revision of an order from [Agents.Arm] that a node's agent has
+// confirmed.
+func (ag *Agents) Armed(node string) uint64 {
+	p := ag.peer(node)
+	if p == nil {
+		return 0
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.armed
+}
+
+// SendArms gives the connected agents their orders from [Agents.Arm] now, and waits until they have
+// confirmed them.
+func (ag *Agents) SendArms(ctx context.Context) error {
 	var sending task.ErrGroup
 	for _, p := range ag.all() {
+		order, _ := p.updates.get(updateKey{request: wire.ArmRequest}).(wire.Arm)
 		p.mu.Lock()
-		isConnected := p.info.State == Connected
+		isDue := p.info.State == Connected && p.armed < order.Revision
 		p.mu.Unlock()
-		if isConnected {
-			sending.Go(func() error { return p.sendUpdate(ctx, updateKey{request: wire.ArmRequest}, order) })
+		if isDue {
+			sending.Go(func() error { return p.sendArm(ctx, order) })
 		}
 	}
 	return sending.Wait()
+}
+
+func (p *peer) sendArm(ctx context.Context, order wire.Arm) error {
+	if err := p.call(ctx, wire.ArmRequest, "", order, nil); err != nil {
+		return err
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.armed = max(p.armed, order.Revision)
+	return nil
 }
 
 // Fenced returns, by bucket, the connected nodes whose agents have fenced a bucket that they still

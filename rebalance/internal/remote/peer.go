@@ -80,6 +80,8 @@ type peer struct {
 	expires, released time.Time
 	buckets           map[string]*bucket
 	report            report
+	// armed is the result of [Agents.Armed].
+	armed uint64
 }
 
 // nextID returns a new ID for a request to the agent.

@@ -2,7 +2,6 @@ package remote
 
 import (
 	"context"
-	"errors"
 	"maps"
 	"reflect"
 	"slices"
@@ -38,6 +37,13 @@ func (u *updates) set(key updateKey, value any) {
 	}
 	u.values[key] = value
 	u.add(key)
+}
+
+// get returns the newest value for a key, or nil.
+func (u *updates) get(key updateKey) any {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	return u.values[key]
 }
 
 // change stores a value and queues it for sending, unless the key already has that value.
@@ -139,10 +145,8 @@ func (p *peer) sendUpdate(ctx context.Context, key updateKey, update any) error 
 		_, err := p.reconcile(ctx, key.about)
 		return err
 	case wire.ArmRequest:
-		if err := p.call(ctx, key.request, "", update, nil); !errors.As(err, new(*wire.UnknownRequest)) {
-			return err
-		}
-		return nil // the agent gets the order again when it restarts for its upgrade
+		order, _ := update.(wire.Arm)
+		return p.sendArm(ctx, order)
 	case wire.NodeRequest:
 		return p.call(ctx, key.request, "", update, nil)
 	}

@@ -49,8 +49,9 @@ type Options struct {
 //     be repaired.
 //   - It takes three more if a restarted active has diverged from its replicas: one each to save
 //     its changes, to delete the copy, and to create it again.
-//   - It takes one more if an outdated replica has to be deleted and rebuilt.
-const maxRounds = 8
+//   - It takes one more if an outdated replica has to be deleted and rebuilt, and one more if a
+//     dead copy has to reach its disk.
+const maxRounds = 9
 
 var errNotSettled = errors.New("the vbuckets are still changing after several rounds of repair")
 
@@ -86,6 +87,7 @@ func (r *run) repair(ctx context.Context) {
 	r.prepare(ctx, r.doc.Servers)
 	again := true
 	for round := 0; again && round < maxRounds; round++ {
+		r.awaitDeadCopies(ctx)
 		again = r.round(ctx, round == 0)
 	}
 	if again {
@@ -177,6 +179,9 @@ func (r *run) createAgain(ctx context.Context) {
 // another round could do more. The argument first is set for the first round of a run.
 func (r *run) round(ctx context.Context, first bool) (again bool) {
 	l := r.poll(ctx, r.ready)
+	if r.liftFences(ctx, l.answers) {
+		l = r.poll(ctx, r.ready)
+	}
 	if !r.check(r.Maps.Check(ctx, r.doc, l.answers)) || !r.check(r.observe(ctx, l.asked, l.answers)) {
 		return false
 	}
@@ -204,6 +209,7 @@ func (r *run) round(ctx context.Context, first bool) (again bool) {
 		}
 		again = again || d.Again
 	}
+	again = again || len(r.unawaitedNodes()) > 0
 	if !r.check(r.commit(ctx, decisions, l.answers)) {
 		return false
 	}
@@ -240,7 +246,7 @@ func (p *poll) decideAll(ctx context.Context) []Decision {
 	isPersistent := p.MayBeEphemeral == nil || !p.MayBeEphemeral(ctx, p.bucket)
 	p.decideEach(ctx, func(vb uint16) *Hold {
 		c := p.caseOf(vb)
-		c.Replaced = p.options.Replaced
+		c.Replaced, c.Stalled = p.options.Replaced, p.stalled
 		c.HandedOver = handedOver
 		if active := c.Chain.Active(); c.Gaps[active].Forgot {
 			c.NeedsConsent = isPersistent && !slices.Contains(p.options.Flushing, active) && !p.known.WasEmpty(vb, active)

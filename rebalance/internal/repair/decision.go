@@ -165,11 +165,36 @@ func (v *view) decideNoActive() (Decision, *Hold) {
 	if best, hold = v.withRightClock(best, candidates); hold != nil {
 		return Decision{}, hold
 	}
+	if best, hold = v.withoutRollback(best, candidates); hold != nil {
+		return Decision{}, hold
+	}
 	chain := v.chainWithActive(best)
 	if best != v.chain.Active() && best != v.fastForward.Active() {
 		chain = v.finding.Shielded(chain)
 	}
 	return v.apply(best, chain)
+}
+
+// withoutRollback takes the node whose copy is to become active, and returns it, or a candidate
+// with the same data, or a [Hold].
+//
+// A dead copy that becomes active begins a branch at its persisted seqno. Replicas that are further
+// ahead would roll back, and leave the durable writes since then only in this node's memory. So the
+// copy waits for its disk. If that makes no progress, a replica that has everything takes its
+// place.
+func (v *view) withoutRollback(best string, candidates []string) (string, *Hold) {
+	dead, replicas := v.copies[best], v.replicatedOnlyNodes(candidates)
+	isAhead := func(node string) bool { return v.copies[node].HighSeqno > dead.HighSeqno-dead.Unpersisted }
+	if dead.Unpersisted == 0 || !slices.ContainsFunc(replicas, isAhead) {
+		return best, nil
+	}
+	if slices.Contains(v.stalled, best) {
+		fit := lists.Keep(replicas, func(node string) bool { return !v.hasWrongClock(node) && v.finding.IsFit(node) })
+		if heir, hold := v.pick(fit, candidates); hold != nil || heir != vbmap.Undefined {
+			return heir, hold
+		}
+	}
+	return vbmap.Undefined, &Hold{Why: Unpersisted, Nodes: []string{best}}
 }
 
 // decideWithoutData decides on a vbucket that has no active, and no data on any node of its current

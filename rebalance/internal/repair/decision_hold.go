@@ -59,6 +59,9 @@ const (
 	// HadSlowClock means that a slow clock may have shortened the expiries in all undamaged copies
 	// that would survive a failover. [Hold].Nodes lists the nodes of those copies.
 	HadSlowClock
+	// Unpersisted means that the copy that would become active is dead, and has yet to write
+	// changes to disk that its replicas would roll back. [Hold].Nodes has its node.
+	Unpersisted
 	// NotConcerned means that the chain names none of the nodes that are being failed over.
 	NotConcerned
 )
@@ -66,7 +69,7 @@ const (
 func (r Reason) String() string {
 	return [...]string{
 		"no answer", "unfenced takeover", "history needed", "conflict", "orphaned data",
-		"half-built", "no data", "still fed", "incomplete", "damaged", "wrong clock", "had a slow clock", "not concerned",
+		"half-built", "no data", "still fed", "incomplete", "damaged", "wrong clock", "had a slow clock", "unpersisted", "not concerned",
 	}[r]
 }
 

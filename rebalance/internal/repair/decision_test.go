@@ -26,7 +26,7 @@ import (
 //
 //	janitor map=(A, B) [fast-forward=(C, B)] [failed-over=(C)] [replaced=(C)] [unfenced=(C)] [silent=(B)] [NODE=(COPY)]...
 //		[behind=(B)] [forgot=(C)] [excluded=(C)]    copies with a gap
-//		[unreadable=(B)] [wrong-clock=(B)]
+//		[unreadable=(B)] [wrong-clock=(B)] [stalled=(A)]
 //	failover A map=(A, B) ... [still-fed=(B)] [emptied] [was-empty] [no-disk]    A is failed over
 //
 // The servers are A, B and C, and "-" is an undefined member. A node that is neither silent nor
@@ -38,6 +38,7 @@ import (
 //	topology A B | C B
 //	complete 9              the copy is inside a snapshot; the last complete one ended at seqno 9
 //	prepared 55             the last durable write
+//	unpersisted 10          so many of a dead copy's latest seqnos aren't on disk
 //	visible 50              the last change that clients can read
 //
 // A failover is decided a second time with AllowUnsafe, and that is shown if it makes a difference.
@@ -80,6 +81,8 @@ func newCase(t *testing.T, d *datadriven.TestData) FailoverCase {
 			}
 		case "wrong-clock":
 			c.WrongClocks = arg.Vals
+		case "stalled":
+			c.Stalled = arg.Vals
 		case "no-disk":
 			c.HasNoDisk = true
 		case "emptied":
@@ -162,6 +165,8 @@ func newCopy(t *testing.T, words []string) Copy {
 			c.Unfinished, c.Complete = true, number(value)
 		case "prepared":
 			c.HighPrepared = number(value)
+		case "unpersisted":
+			c.Unpersisted = number(value)
 		case "visible":
 			c.Visible = number(value)
 		default:

@@ -59,6 +59,8 @@ type Case struct {
 	// Refusing lists the nodes in Chain whose engines have refused to enable client traffic after a
 	// restart, and still haven't enabled it. Their replicas can't confirm any write.
 	Refusing []string
+	// Stalled lists the nodes whose disks have been waited for in vain.
+	Stalled []string
 	// WrongClocks lists the nodes whose clocks are wrong.
 	WrongClocks []string
 	// NeedsConsent means that the vbucket had documents on disk, so that only an operator may have
@@ -88,6 +90,7 @@ type view struct {
 	replaceable  []string
 	unsaved      []string
 	refusing     []string
+	stalled      []string
 	wrongClocks  []string
 	needsConsent bool
 	finding      findings.Finding
@@ -112,6 +115,7 @@ func newView(c Case) *view {
 		replaceable:  c.Replaceable,
 		unsaved:      c.Unsaved,
 		refusing:     c.Refusing,
+		stalled:      c.Stalled,
 		wrongClocks:  c.WrongClocks,
 		needsConsent: c.NeedsConsent,
 		finding:      c.Finding,

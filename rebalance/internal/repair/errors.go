@@ -42,6 +42,9 @@ func holdError(bucket string, vb uint16, h *Hold) error {
 	case HadSlowClock:
 		return fmt.Errorf("vb %d waits for its active: its copies on %s may expire documents early because of a slow clock, "+
 			"and without --allow-unsafe, %w", vb, strings.Join(h.Nodes, ", "), cluster.ErrWrongCopy)
+	case Unpersisted:
+		return fmt.Errorf("vb %d waits until %s has written its copy to disk: no replica has all its changes, "+
+			"and the replicas would roll back", vb, h.Nodes[0])
 	case NoData:
 		return &cluster.NoData{VB: vb}
 	case StillFed:

@@ -113,6 +113,9 @@ func (p *poll) caseOf(vb uint16) Case {
 			Unfinished: vbCopy.Complete < vbCopy.HighSeqno, Complete: vbCopy.Complete, FailoverLog: p.histories[key],
 			Serves: answer.Admits && vbCopy.State == mcbp.VBucketActive, Producer: p.producerOf(vb, node),
 		}
+		if vbCopy.State == mcbp.VBucketDead {
+			own.Unpersisted = vbCopy.HighSeqno - min(vbCopy.HighSeqno, vbCopy.Persisted)
+		}
 		if p.known != nil {
 			own.Loaded, own.Unadmitted = p.known.Unadmitted(key)
 		}

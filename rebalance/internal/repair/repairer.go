@@ -40,6 +40,9 @@ type Env struct {
 	// HandedOver returns the nodes that have left a bucket for a planned stop, and haven't been
 	// fully added back yet. The field may be nil.
 	HandedOver func(bucket string) []string
+	// LiftFences makes the copies that the nodes' agents have fenced active again, unless they have
+	// been replaced. It returns the nodes that have agents. The field may be nil.
+	LiftFences func(ctx context.Context, bucket string, nodes []string) (asked []string, err error)
 }
 
 // Workers change the copies of buckets on nodes. Calls for different nodes are made concurrently.
@@ -214,6 +217,10 @@ type run struct {
 	// unfenced lists, by vbucket, the nodes on which [run.prepare] couldn't stop the takeover of an
 	// interrupted move. Those vbuckets are left unchanged.
 	unfenced map[uint16][]string
+	// lifted lists the nodes that [run.liftFences] has dealt with, and awaited those that
+	// [run.awaitDeadCopies] needn't wait for again. stalled lists those whose disks it has waited
+	// for until they made no more progress.
+	lifted, awaited, stalled []string
 	// rollBack is the set of streams that may roll their replica back. A stream is first requested
 	// without that permission. If the producer demands a rollback, the stream is added here, and is
 	// retried after the copies have been compared again.

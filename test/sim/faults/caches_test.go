@@ -70,10 +70,12 @@ func (w *cacheWorld) writeFor(d time.Duration, valueSize int) float64 {
 	return float64(failed) / float64(w.keys-first)
 }
 
-func (w *cacheWorld) connect(node string) *kv.Client {
+func (w *cacheWorld) connect(node string) *kv.Client { return w.connectTo(node, "cache") }
+
+func (w *world) connectTo(node, bucket string) *kv.Client {
 	endpoint := w.endpoint(node)
 	endpoint.Credentials = credentials()
-	client, err := kv.Connect(w.t.Context(), endpoint, "cache")
+	client, err := kv.Connect(w.t.Context(), endpoint, bucket)
 	require.NoError(w.t, err)
 	return client
 }

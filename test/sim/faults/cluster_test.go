@@ -101,6 +101,8 @@ type world struct {
 	armed atomic.Pointer[trap]
 	// voterIsDown means that the store reports one of its three voters as down.
 	voterIsDown atomic.Bool
+	// fences counts how often an agent has fenced a bucket.
+	fences atomic.Int64
 	// refusedAsStale is when an automatic failover was last refused because of stale copies, or
 	// nil.
 	refusedAsStale atomic.Pointer[time.Time]
@@ -188,7 +190,7 @@ func newWorld(t *testing.T, s shape, seed uint64, counts *counts) *world {
 		archives: map[string]*archive{},
 	}
 	var log bytes.Buffer
-	w.log = slog.New(slog.NewTextHandler(&log, nil))
+	w.log = slog.New(slog.NewTextHandler(&log, &slog.HandlerOptions{ReplaceAttr: w.countFences}))
 	dir := t.TempDir() // so that it is removed after the engines have ended
 	t.Cleanup(func() {
 		w.close()

@@ -52,6 +52,14 @@
 //     acknowledged.
 //   - A node only refuses writes if it has such a vbucket, or had one a moment ago.
 //
+// TestCuts judges each kind and direction of a cut, with or without a leader, a maintenance window
+// and a lagging disk:
+//
+//   - From 10 s after a failover, the node acknowledges no write.
+//   - A node isn't fenced while other nodes reach it, or during a window.
+//   - Without a failover, no replica rolls back and no write is lost.
+//   - A healed cut needs no operator.
+//
 // TestRandomWrongCopies and TestRandomWrongClocks judge that what is known to be wrong gets no
 // actives:
 //

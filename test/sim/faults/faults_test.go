@@ -64,6 +64,7 @@ func (c *counts) String() string {
 //	slow, fast HOST [NODE...]               what a host receives over its connections to these nodes, or to all
 //	slow-sending, fast-sending HOST [NODE...]   what it sends over them
 //	cut, join NODE...                       their machines from the manager and all other nodes, but not from clients
+//	cuts dropped|refused|prohibited|no-route   how the later drops and cuts answer a new connection
 //	mend-network                            end all of these faults
 //	latency DURATION                        the longest that anything takes one way, except between clients and engines
 //	disk-rate BYTES NODE                    per second, also for the warm-up; 0 for no limit. A real engine ignores it
@@ -138,6 +139,8 @@ func (w *world) step(line string) (outcome string) {
 		w.impair(w.wiring.slowOut, words[0] == "slow-sending", words[1:])
 	case "cut":
 		w.split(words[1:])
+	case "cuts":
+		w.wiring.rejection = rejections[words[1]]
 	case "join":
 		w.join(words[1:])
 	case "mend-network":

@@ -89,6 +89,8 @@ func TestNoNodeIsFencedWithoutACause(t *testing.T) {
 	for name, story := range map[string]string{
 		"the manager is down":                "stop-manager",
 		"the manager can't reach the node":   "drop manager n1",
+		"the other agents are down":          "stop-manager, kill-agent n0, kill-agent n2",
+		"the name server is down":            "stop-manager, resolver dead, kill-agent n1, start-agent n1",
 		"the other engines refuse":           "stop-manager, kill n0, kill n2",
 		"only one of the others is silent":   "stop-manager, cut n0",
 		"a maintenance window is open":       "maintenance on, cut n1",

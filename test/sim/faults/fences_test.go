@@ -2,6 +2,7 @@ package faults
 
 import (
 	"errors"
+	"log/slog"
 	"slices"
 	"time"
 
@@ -24,6 +25,15 @@ type fenceWatch struct {
 	// armable is since when a manager has been able to arm the fence, and cut is when the machine
 	// was cut off with its fence armed.
 	armable, cut time.Time
+}
+
+// countFences sees every attribute in the log, and leaves it as it is. A fence may be lifted before
+// any client notices it.
+func (w *world) countFences(_ []string, a slog.Attr) slog.Attr {
+	if a.Key == slog.MessageKey && a.Value.String() == "node_fenced" {
+		w.fences.Add(1)
+	}
+	return a
 }
 
 // checkFences is called after each step. It requires that a node whose agent has been cut off from

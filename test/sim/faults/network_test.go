@@ -1,10 +1,12 @@
 package faults
 
 import (
+	"errors"
 	"fmt"
 	"math/rand/v2"
 	"slices"
 	"strings"
+	"syscall"
 	"time"
 
 	"github.com/shearpin/shearpin/rebalance/vbmap"
@@ -23,6 +25,13 @@ type wiring struct {
 	side map[string]string
 	// slow is for what the host receives, and slowOut for what it sends.
 	dropped, slow, slowOut map[route]bool
+	// rejection is how the routes that don't pass answer a new connection. Nil means not at all.
+	rejection error
+}
+
+// rejections are the kinds of cut, with the errors that Linux reports for them.
+var rejections = map[string]error{
+	"dropped": nil, "refused": syscall.ECONNREFUSED, "prohibited": syscall.EACCES, "no-route": syscall.EHOSTUNREACH,
 }
 
 func newWiring() wiring {
@@ -106,13 +115,25 @@ func (w *world) rewire() {
 			}
 			for _, who := range dialers {
 				for _, addr := range []string{m.addr(), m.agentAddr()} {
-					w.net.Stall(who, addr, !w.wiring.passes(from, m.name))
+					w.obstruct(who, addr, !w.wiring.passes(from, m.name))
 					w.net.Slow(who, addr, w.wiring.slow[route{from, m.name}])
 					w.net.SlowSending(who, addr, w.wiring.slowOut[route{from, m.name}])
 				}
 			}
 		}
 		w.updateIsolation(m)
+	}
+}
+
+func (w *world) obstruct(who, addr string, isCut bool) {
+	w.net.Stall(who, addr, isCut)
+	if !isCut {
+		w.net.Reject(who, addr, nil)
+		return
+	}
+	w.net.Reject(who, addr, w.wiring.rejection)
+	if errors.Is(w.wiring.rejection, syscall.ECONNREFUSED) { // TCP ignores the other errors once it is connected
+		w.net.Reset(who, addr)
 	}
 }
 

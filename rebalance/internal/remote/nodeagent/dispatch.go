@@ -170,6 +170,8 @@ func (s *server) answer(ctx context.Context, name string, r *wire.Request, addr 
 	case wire.BeatRequest:
 		defer s.recordAgain(ctx)
 		return s.encode(s.heartbeat(r, s.Clock.Now()))
+	case wire.ReachRequest: // it comes from another agent, so it has no session
+		return s.encode(s.requests[name].Do(ctx, "", r.Args))
 	}
 	w, err := s.find(name, r)
 	if err != nil {

@@ -58,19 +58,24 @@ const (
 	witnessTimeout = 2 * time.Second
 )
 
-// watch fences the node whenever it is cut off, and lifts the fence if no leader does so
-// afterwards. It runs until ctx ends.
+// watch fences the node whenever it lacks the proof of fence_machine.go, and lifts the fence if no
+// leader does so afterwards. It runs until ctx ends.
 func (f *fence) watch(ctx context.Context, leaderSilence func() time.Duration) {
 	var m fenceMachine
+	p := newProver(f)
+	defer p.reset()
 	for wait := time.Duration(0); timing.Sleep(ctx, wait); {
 		record := f.file.get()
 		m.after = record.Arm.After
-		if wait = m.untilRound(record.isArmed(time.Now()), leaderSilence()); wait > 0 {
+		if wait = m.untilRound(len(record.Arm.Buckets) > 0, leaderSilence()); wait > 0 {
+			p.reset()
 			continue
 		}
 		began := timing.BootTime()
-		r := f.probe(ctx, record.Arm.Nodes, m.probeTimeout())
-		r.took, r.leaderSilence = timing.BootTime().Sub(began), leaderSilence()
+		others, newer := p.gather(ctx, record.Arm, m.probeTimeout())
+		r := round{others: others, took: timing.BootTime().Sub(began)}
+		r.isReplaced = p.isReplaced(ctx, record.Arm.Nodes, newer)
+		r.isPaused, r.leaderSilence = time.Now().Before(record.From), leaderSilence()
 		switch m.handleRound(r) {
 		case fenceNode:
 			f.stopAll(ctx, record.Arm.Buckets, r)
@@ -82,36 +87,8 @@ func (f *fence) watch(ctx context.Context, leaderSilence func() time.Duration) {
 	}
 }
 
-// replicationSilence is the longest that a working replication goes without a message.
-const replicationSilence = 1500 * time.Millisecond
-
-// probe counts the other nodes that are silent.
-func (f *fence) probe(ctx context.Context, nodes []wire.DirectoryNode, timeout time.Duration) (r round) {
-	ctx, cancel := context.WithTimeout(ctx, timeout)
-	defer cancel()
-	addrs := map[string]string{}
-	for _, n := range nodes {
-		if n.Name != f.host.Node {
-			addrs[n.Name] = n.Addr
-		}
-	}
-	heard := f.host.pool.Heard()
-	isSilent, _ := engineconn.Each(slices.Collect(maps.Keys(addrs)), func(node string) (bool, error) {
-		if time.Since(heard[node]) < replicationSilence {
-			return false, nil
-		}
-		return engineconn.IsSilent(ctx, f.host.Endpoint(node, addrs[node])), nil
-	})
-	for _, silent := range isSilent {
-		if r.others++; silent {
-			r.silent++
-		}
-	}
-	return r
-}
-
 // stopAll stops the node's actives in the given buckets. It is called after each round for as long
-// as the node is cut off, so it needs no retries of its own.
+// as the node lacks the proof, so it needs no retries of its own.
 func (f *fence) stopAll(ctx context.Context, buckets []string, cause round) {
 	var all task.Group
 	for _, bucket := range buckets {
@@ -121,7 +98,7 @@ func (f *fence) stopAll(ctx context.Context, buckets []string, cause round) {
 				f.host.Log.Warn("node_not_fenced", "node", f.host.Node, "bucket", bucket, "err", err)
 			case stopped > 0:
 				f.host.Log.Warn("node_fenced", "node", f.host.Node, "bucket", bucket, "vbuckets", stopped,
-					"silent_nodes", cause.silent, "other_nodes", cause.others)
+					"reached_by", cause.reachedBy(), "other_nodes", len(cause.others), "replaced", cause.isReplaced)
 			}
 		})
 	}
@@ -215,6 +192,7 @@ func (f *fence) fencedBuckets() []string { return slices.Sorted(maps.Keys(f.file
 
 // arm replaces the leader's order.
 func (f *fence) arm(order wire.Arm) {
+	order.Revision = 0 // it means nothing after a restart
 	if len(order.Buckets) > 0 || len(f.file.get().Arm.Buckets) > 0 {
 		f.file.edit(func(r *fenceRecord) { r.Arm, r.From = order, time.Now().Add(order.Pause) })
 	}

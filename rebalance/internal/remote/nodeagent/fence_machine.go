@@ -1,9 +1,21 @@
 package nodeagent
 
-import "time"
+import (
+	"time"
+
+	"github.com/shearpin/shearpin/rebalance/internal/remote/wire"
+)
+
+// An agent that has lost the leader only lets its node serve while it has proof that the node isn't
+// being replaced. The proof has two parts:
+//
+//   - At least half of the other nodes show that they can reach this node's engine. A leader only
+//     fails an unreachable node over if most of the others can't. So this part ends first.
+//   - No node that answers has a map that gives away a copy which is still active here. This part
+//     catches what the first can't know, such as a failover by hand, or a node's new address.
 
 const (
-	// suspicionDelay is how long the leader must have been silent before the agent probes the other
+	// suspicionDelay is how long the leader must have been silent before the agent asks the other
 	// nodes. A leader sends a heartbeat every second.
 	suspicionDelay = 2500 * time.Millisecond
 	// The agent fences its node between minFenceDelay and maxFenceDelay after the leader's last
@@ -12,14 +24,14 @@ const (
 	minFenceDelay = 5 * time.Second
 	maxFenceDelay = 8 * time.Second
 	fenceMargin   = 2 * time.Second
-	// silentRounds is how many rounds of probes in a row must find most nodes silent. One isn't
-	// enough, because the agent itself may have been frozen while its probes timed out.
-	silentRounds = 2
+	// fewestRounds is how many rounds in a row must lack the proof. One isn't enough, because the
+	// agent itself may have been frozen while its questions timed out.
+	fewestRounds = 2
 	// roundInterval is the shortest time between the starts of two rounds. A round that overruns
 	// its timeout by as much shows that the agent wasn't running.
 	roundInterval = time.Second
-	// liftDelay is how long a fenced node must have reached the others again before its agent lifts
-	// the fence without a leader, and the time between two attempts. By then, a failover that was
+	// liftDelay is how long a fenced node must have had the proof again before its agent lifts the
+	// fence without a leader, and the time between two attempts. By then, a failover that was
 	// decided during the cut has sent the other nodes its map.
 	liftDelay = 10 * time.Second
 )
@@ -38,8 +50,10 @@ const (
 type fenceMachine struct {
 	// after is the delay of an automatic failover.
 	after time.Duration
-	// rounds counts the latest rounds in a row in which most other nodes were silent.
-	rounds int
+	// unproved is how long the latest rounds in a row have taken in which too few nodes reached
+	// this one, and rounds counts them.
+	unproved time.Duration
+	rounds   int
 	// liftAt is the silence of the leader at which the agent next tries to lift the fence. It is 0
 	// unless the agent has fenced the node and heard no leader since, because a leader may have had
 	// a reason to leave the fence in place.
@@ -48,13 +62,47 @@ type fenceMachine struct {
 	leaderSilence time.Duration
 }
 
-// A round is one attempt to reach all other nodes.
+// evidence is what another node has shown in a [round].
+type evidence struct {
+	// replicates means that the own engine has heard from that node's replication since the round
+	// before.
+	replicates bool
+	// agent is the answer of that node's agent, or nil.
+	agent *wire.Probed
+	// isEngineGone means that the network has failed on the way to that node's engine, in any way.
+	// A name that can't be resolved doesn't count, nor does a refused certificate or password.
+	isEngineGone bool
+}
+
+// reaches reports whether the other node counts as reaching this one. Without an answer from its
+// agent, it is enough that its engine answers, because that engine would show a failover's map.
+func (e evidence) reaches() bool {
+	if e.agent != nil {
+		return e.replicates || !e.agent.Gone
+	}
+	return e.replicates || !e.isEngineGone
+}
+
+// A round is one attempt to get the proof.
 type round struct {
-	took time.Duration
-	// others counts the other nodes, and silent those of them that haven't answered.
-	others, silent int
+	took   time.Duration
+	others []evidence
+	// isReplaced means that another node's map gives away a copy that is active here.
+	isReplaced bool
+	// isPaused means that a maintenance window rules out an automatic failover.
+	isPaused bool
 	// leaderSilence is the time since the leader's last heartbeat, as of the end of the round.
 	leaderSilence time.Duration
+}
+
+// reachedBy counts the other nodes that reach this one.
+func (r round) reachedBy() (count int) {
+	for _, e := range r.others {
+		if e.reaches() {
+			count++
+		}
+	}
+	return count
 }
 
 // delay returns how long the leader must have been silent before the node is fenced. It is as long
@@ -65,7 +113,7 @@ func (m *fenceMachine) delay() time.Duration {
 
 // probeTimeout returns how long a round waits for the other nodes.
 func (m *fenceMachine) probeTimeout() time.Duration {
-	return (m.delay() - suspicionDelay) / silentRounds
+	return (m.delay() - suspicionDelay) / fewestRounds
 }
 
 // untilRound returns how long to wait before the next round can be due, or 0 if it is due.
@@ -73,7 +121,7 @@ func (m *fenceMachine) untilRound(isArmed bool, leaderSilence time.Duration) tim
 	if isArmed && leaderSilence >= suspicionDelay {
 		return 0
 	}
-	m.rounds, m.liftAt = 0, 0
+	*m = fenceMachine{after: m.after}
 	if !isArmed {
 		return roundInterval
 	}
@@ -83,15 +131,18 @@ func (m *fenceMachine) untilRound(isArmed bool, leaderSilence time.Duration) tim
 // handleRound takes the result of a round, and returns what the agent must do now.
 func (m *fenceMachine) handleRound(r round) fenceStep {
 	if r.leaderSilence < m.leaderSilence { // a heartbeat has arrived since the last round
-		m.liftAt = 0
+		*m = fenceMachine{after: m.after}
 	}
 	m.leaderSilence = r.leaderSilence
-	wasFrozen, isCutOff := r.took > m.probeTimeout()+roundInterval, 2*r.silent > r.others
-	if m.rounds++; wasFrozen || !isCutOff {
-		m.rounds = 0
+	wasFrozen, isCutOff := r.took > m.probeTimeout()+roundInterval, 2*r.reachedBy() < len(r.others)
+	if wasFrozen || !isCutOff {
+		m.rounds, m.unproved = 0, 0
+	} else {
+		m.rounds, m.unproved = m.rounds+1, m.unproved+max(r.took, roundInterval)
 	}
+	isOverdue := m.rounds >= fewestRounds && m.unproved >= m.delay()-suspicionDelay && r.leaderSilence >= m.delay()
 	switch {
-	case m.rounds >= silentRounds && r.leaderSilence >= m.delay():
+	case isOverdue && !r.isPaused, r.isReplaced && r.leaderSilence >= suspicionDelay:
 		m.liftAt = r.leaderSilence + liftDelay
 		return fenceNode
 	case m.liftAt == 0:

@@ -53,10 +53,6 @@ func (r fenceRecord) whileRunning() fenceRecord {
 	return r
 }
 
-func (r fenceRecord) isArmed(now time.Time) bool {
-	return len(r.Arm.Buckets) > 0 && !now.Before(r.From)
-}
-
 // fenceFile holds a [fenceRecord], and writes it in the background, so that a full or hung disk
 // can't keep the node from being fenced. Its methods may be called from any goroutine.
 type fenceFile struct {
@@ -87,6 +83,9 @@ func openFenceFile(path string, log *slog.Logger) *fenceFile {
 		f.record = fenceRecord{}
 	}
 	f.record.Format = fenceFormat
+	if latest := time.Now().Add(f.record.Arm.Pause); f.record.From.After(latest) { // the clock has been set back
+		f.record.From = latest
+	}
 	return f
 }
 

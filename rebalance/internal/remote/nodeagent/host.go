@@ -173,7 +173,7 @@ func (h *Host) start(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	h.http = transport.Server(httpguard.Handler(h, h.Log), h.Peers)
+	h.http = transport.Server(httpguard.Handler(h, h.Log), h.Peers, wire.ReachRequest)
 	h.http.ErrorLog = slog.NewLogLogger(h.Log.With("part", "port").Handler(), slog.LevelDebug)
 	h.serving.Start(func() error { return h.http.Serve(h.listener) }, func(err error) { //nolint:contextcheck // it serves until Close
 		task.Report(h.Log, err)
@@ -379,7 +379,7 @@ func (s *serverProcess) open(c *actors.Context) error {
 			h.guardrail.Learn(stalls)
 			return struct{}{}, nil
 		}),
-		wire.HandoverRequest: change(h.answerStop),
+		wire.HandoverRequest: change(h.answerStop), wire.ReachRequest: query(h.reach),
 	}
 	maps.Copy(requests, s.engine.Handlers())
 	for _, bucket := range h.pool.Buckets(h.Node) {

@@ -7,12 +7,9 @@ import (
 	"path/filepath"
 	"time"
 
-	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/backup"
 	"github.com/shearpin/shearpin/rebalance/internal/handover"
-	"github.com/shearpin/shearpin/rebalance/internal/health"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/wire"
-	"github.com/shearpin/shearpin/rebalance/internal/util/resolve"
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 	"github.com/shearpin/shearpin/supervisor"
 )
@@ -55,22 +52,6 @@ func (h *Host) describe(ctx context.Context, _ string, _ json.RawMessage) (any, 
 	defer cancel()
 	root, err := supervisor.Tree(ctx, h.root)
 	return wire.EncodeTree(root, h.Errors), err
-}
-
-// probeTimeout is how long another node's engine may take to accept a login.
-const probeTimeout = 2 * time.Second
-
-// probe answers a [wire.ProbeRequest]. It only tries members of the cluster.
-func (h *Host) probe(ctx context.Context, _ string, asked wire.Probe) (any, error) {
-	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
-	defer cancel()
-	connection, err := health.Connector(h.nodes.find, probeTimeout, nil)(ctx, asked.Node)
-	if err == nil {
-		return wire.Probed{}, connection.Close()
-	} else if errors.Is(err, resolve.ErrUnresolved) { // without an address, this agent can't tell whether the engine is up
-		return nil, err
-	}
-	return wire.Probed{Gone: health.Node{State: cluster.NodeDown, Problem: health.Diagnose(err).Problem}.Gone()}, nil
 }
 
 // users handles a manager's requests to set the application users on the engine. It applies one

@@ -52,8 +52,9 @@ type leadership struct {
 	until   time.Time
 	// lastSessionEnd is when the last session ended.
 	lastSessionEnd time.Time
-	// lastHeartbeat is when a leader last opened or renewed a session, or else when the agent
-	// started.
+	// lastHeartbeat is when a leader last renewed a session, or else when the agent started.
+	// Opening a session doesn't count, because a leader that never hears the answer may fail the
+	// node over.
 	lastHeartbeat time.Time
 	// knowsFences means that the leader arms and lifts the agent's [fence].
 	knowsFences bool
@@ -128,13 +129,16 @@ func (l *leadership) begin(next leader, session string, arrived time.Time, lease
 	l.leader = next
 	l.session = session
 	l.until = time.Time{}
-	l.heartbeat(arrived, lease)
+	l.extend(arrived, lease)
 }
 
-// heartbeat extends the session so that it expires at arrived plus lease. It never
-// shortens the session.
 func (l *leadership) heartbeat(arrived time.Time, lease time.Duration) {
 	l.lastHeartbeat = arrived
+	l.extend(arrived, lease)
+}
+
+// extend makes the session expire at arrived plus lease. It never shortens the session.
+func (l *leadership) extend(arrived time.Time, lease time.Duration) {
 	if until := arrived.Add(min(max(lease, 0), longestLease)); until.After(l.until) {
 		l.until = until
 	}

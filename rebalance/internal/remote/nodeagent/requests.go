@@ -125,7 +125,7 @@ func (s *server) begin(next leader, unrecorded *wire.Unrecorded, arrived time.Ti
 		}
 		s.Workers.Replace()
 		s.Workers.CountNothing()
-		s.directory = 0
+		s.directory, s.armed = 0, 0
 		s.Log.Info("manager_leads", "term", next.Term.String(), "manager", next.Manager, "cluster", next.Cluster)
 	} else if interrupted {
 		s.Workers.Continue()
@@ -202,7 +202,12 @@ func (s *server) handlers() map[string]engine.Handler {
 			return wire.Ended{Confirmed: confirmed}, err
 		}),
 		wire.ArmRequest: change(func(_ context.Context, _ string, order wire.Arm) (any, error) {
-			s.Fence.arm(order)
+			s.mu.Lock()
+			defer s.mu.Unlock()
+			if order.Revision >= s.armed { // a leader with release 1.4 always sends 0
+				s.armed = order.Revision
+				s.Fence.arm(order)
+			}
 			return nil, nil
 		}),
 		wire.LiftRequest: change(s.Fence.lift),

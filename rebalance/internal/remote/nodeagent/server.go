@@ -102,8 +102,10 @@ type server struct {
 	// directory is the revision of the newest list of engine addresses, a [wire.Directory], that
 	// the current leader has sent. Older lists are ignored.
 	directory uint64
-	timer     actors.Stopper
-	closed    bool
+	// armed is the same for the leader's [wire.Arm] orders.
+	armed  uint64
+	timer  actors.Stopper
+	closed bool
 }
 
 var _ http.Handler = (*server)(nil)

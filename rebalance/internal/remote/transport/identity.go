@@ -114,10 +114,35 @@ func load(peers func() (*tls.Config, error)) (*tls.Config, error) {
 	return config, nil
 }
 
+// fromAgent is the server name with which one agent connects to another. Such a connection needs a
+// server's certificate from the cluster's CA, and [Server] only allows it a few requests.
+const fromAgent = "from-agent"
+
+// AsAgent returns the TLS configuration with which an agent uses [Client].
+func AsAgent(peers func() (*tls.Config, error)) func() (*tls.Config, error) {
+	if peers == nil {
+		return nil
+	}
+	return func() (*tls.Config, error) {
+		config, err := load(peers)
+		if err == nil {
+			config.ServerName = fromAgent
+		}
+		return config, err
+	}
+}
+
+func timeOf(config *tls.Config) time.Time {
+	if config.Time != nil {
+		return config.Time()
+	}
+	return time.Now()
+}
+
 func serverTLS(peers func() (*tls.Config, error)) *tls.Config {
 	return &tls.Config{
 		MinVersion: tls.VersionTLS13, NextProtos: []string{"h2"},
-		GetConfigForClient: func(*tls.ClientHelloInfo) (*tls.Config, error) {
+		GetConfigForClient: func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
 			config, err := load(peers)
 			if err != nil {
 				return nil, err
@@ -125,6 +150,12 @@ func serverTLS(peers func() (*tls.Config, error)) *tls.Config {
 			config.ClientAuth, config.ClientCAs = tls.RequireAndVerifyClientCert, config.RootCAs
 			config.SessionTicketsDisabled = true // a resumed session would still use the old certificate
 			config.VerifyConnection = func(state tls.ConnectionState) error { return Manager.check(state.PeerCertificates[0]) }
+			if hello.ServerName == fromAgent { // Go would refuse an agent's certificate, which is only issued for servers
+				config.ClientAuth = tls.RequireAnyClientCert
+				config.VerifyConnection = func(state tls.ConnectionState) error {
+					return verifyChain(state.PeerCertificates, config.RootCAs, x509.ExtKeyUsageServerAuth, timeOf(config))
+				}
+			}
 			return config, nil
 		},
 	}
@@ -140,11 +171,7 @@ func clientTLS(node string, peers func() (*tls.Config, error)) (*tls.Config, err
 	// the verification ourselves.
 	config.InsecureSkipVerify = true
 	config.VerifyConnection = func(state tls.ConnectionState) error {
-		now := time.Now()
-		if config.Time != nil {
-			now = config.Time()
-		}
-		if err := verifyChain(state.PeerCertificates, config.RootCAs, x509.ExtKeyUsageServerAuth, now); err != nil {
+		if err := verifyChain(state.PeerCertificates, config.RootCAs, x509.ExtKeyUsageServerAuth, timeOf(config)); err != nil {
 			return err
 		}
 		return Agent(node).check(state.PeerCertificates[0])

@@ -14,6 +14,8 @@ import (
 	"fmt"
 	"net"
 	"net/http"
+	"slices"
+	"strings"
 	"time"
 
 	"github.com/shearpin/shearpin/rebalance/internal/util/connlimit"
@@ -81,9 +83,15 @@ func Secure(listener net.Listener, peers func() (*tls.Config, error)) (net.Liste
 }
 
 // Server returns the server of an agent. Call its Serve with a listener from [Listen]. Requests
-// have no timeout.
-func Server(h http.Handler, peers func() (*tls.Config, error)) *http.Server {
-	s := &http.Server{Handler: h, MaxHeaderBytes: maxHeader}
+// have no timeout. Other agents may only send the requests that forAgents names.
+func Server(h http.Handler, peers func() (*tls.Config, error), forAgents ...string) *http.Server {
+	s := &http.Server{MaxHeaderBytes: maxHeader, Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if r.TLS != nil && r.TLS.ServerName == fromAgent && !slices.Contains(forAgents, strings.TrimPrefix(r.URL.Path, "/v1/")) {
+			http.Error(w, "only a manager may send this request", http.StatusForbidden)
+			return
+		}
+		h.ServeHTTP(w, r)
+	})}
 	s.HTTP2, s.Protocols = protocol()
 	if peers != nil {
 		// ReadHeaderTimeout is also the timeout of the TLS handshake. It is only set with TLS,

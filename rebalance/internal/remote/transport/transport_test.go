@@ -52,7 +52,7 @@ func agent(
 	t.Helper()
 	listener, err := Listen(t.Context(), "127.0.0.1:0", peers)
 	require.NoError(t, err)
-	server := Server(h, peers)
+	server := Server(h, peers, "reach")
 	server.ErrorLog = slog.NewLogLogger(slog.DiscardHandler, slog.LevelWarn)
 	served := make(chan error)
 	go func() { served <- server.Serve(listener) }()
@@ -137,6 +137,8 @@ func TestAPeerWithTheWrongIdentityIsRefused(t *testing.T) {
 		}},
 		"a manager whose certificate has expired": {peers("manager-expired"), peers("agent-n1"), refused},
 		"an agent in place of a manager":          {peers("agent-n2"), peers("agent-n1"), refused},
+		"an agent that asks, of another cluster":  {AsAgent(withCA(strangers("agent-n1"), peers("agent-n1"))), peers("agent-n1"), refused},
+		"an agent that asks, but has expired":     {AsAgent(peers("agent-expired")), peers("agent-n1"), refused},
 		"a manager without TLS":                   {nil, peers("agent-n1"), func(t *testing.T, err error) { require.Error(t, err) }},
 		"an agent without TLS": {peers("manager-m1"), nil, func(t *testing.T, err error) {
 			require.ErrorContains(t, err, "the agent may have no TLS certificates")
@@ -157,4 +159,32 @@ func refused(t *testing.T, err error) {
 	var refusal *RefusedError
 	require.ErrorAs(t, err, &refusal)
 	require.ErrorContains(t, err, "the agent of n1 does not accept this manager's certificate: ")
+}
+
+// withCA returns the configuration own, but with the CA of another.
+func withCA(own, other func() (*tls.Config, error)) func() (*tls.Config, error) {
+	return func() (*tls.Config, error) {
+		config, err := load(own)
+		if err != nil {
+			return nil, err
+		}
+		trusted, err := other()
+		config.RootCAs = trusted.RootCAs
+		return config, err
+	}
+}
+
+func TestAnAgentMayOnlySendTheRequestsForAgents(t *testing.T) {
+	peers := issued(t, nil, []string{"n1", "n2"})
+	dial, _ := agent(t, echo, peers("agent-n1"))
+	client := Client("n1", dial, AsAgent(peers("agent-n2")))
+	defer client.CloseIdleConnections()
+	for request, want := range map[string]int{
+		"reach": http.StatusOK, "hello": http.StatusForbidden, "reach/../leave": http.StatusForbidden,
+	} {
+		answer, err := client.Post(URL(request), "application/json", http.NoBody)
+		require.NoError(t, err)
+		require.NoError(t, answer.Body.Close())
+		assert.Equal(t, want, answer.StatusCode, request)
+	}
 }

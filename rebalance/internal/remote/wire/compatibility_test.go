@@ -29,7 +29,8 @@ var requests = map[string][]any{
 	RecallRequest: {End{}, Mirror{}}, MirrorRequest: {Mirror{}},
 	ArmRequest: {Arm{}}, LiftRequest: {Lift{}},
 	ExpectRequest: {Expect{}}, DemoteRequest: {Demote{}, Demoted{}}, LeaveRequest: {},
-	ProbeRequest: {Probe{}, Probed{}}, UsersRequest: {Users{}, UsersSet{}}, LogRequest: {Log{}, LogTail{}},
+	ProbeRequest: {Probe{}, Probed{}}, ReachRequest: {Probe{}, Probed{}},
+	UsersRequest: {Users{}, UsersSet{}}, LogRequest: {Log{}, LogTail{}},
 	SaveRequest: {workercmd.Save{}, workercmd.Saved{}}, HandoverRequest: {handover.Answer{}}, StallsRequest: {backlog.Stalls{}},
 }
 

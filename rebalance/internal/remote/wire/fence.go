@@ -3,8 +3,8 @@ package wire
 import "time"
 
 // Arm tells an agent whether the other nodes could fail its node over automatically. If so, the
-// agent fences the node when it is cut off from them: it sets the node's actives to dead. The zero
-// value disarms the fence.
+// agent fences the node when it is cut off from them: it sets the node's actives to dead. An order
+// without buckets disarms the fence.
 type Arm struct {
 	// Buckets are the buckets in which the node could be failed over.
 	Buckets []string `json:"buckets,omitempty"`
@@ -16,6 +16,8 @@ type Arm struct {
 	// Pause is how much longer failovers are ruled out by a maintenance window. The window ends by
 	// itself, and an agent that is cut off by then would not hear of that.
 	Pause time.Duration `json:"pause,omitempty"`
+	// Revision orders the orders of one leader, because a delayed one must not replace a later one.
+	Revision uint64 `json:"revision,omitempty"`
 }
 
 // Lift tells an agent what has become of the actives that it has fenced in a bucket. The copies of

@@ -134,6 +134,7 @@ const (
 	ExpectRequest    = "expect"    // Expect
 	DemoteRequest    = "demote"    // Demote, Demoted
 	ProbeRequest     = "probe"     // Probe, Probed
+	ReachRequest     = "reach"     // Probe, Probed; the only request that another node's agent sends
 	UsersRequest     = "users"     // Users, UsersSet
 	LogRequest       = "log"       // Log, LogTail
 	SaveRequest      = "save"      // workercmd.Save, workercmd.Saved
@@ -186,12 +187,18 @@ type UsersSet struct {
 // Probe asks an agent to check whether it can reach the engine of another node.
 type Probe struct {
 	Node string `json:"node"`
+	// Timeout shortens the time that the engine has to answer, unless it is 0.
+	Timeout time.Duration `json:"timeout,omitempty"`
+	// Buckets are the buckets that [Probed].Serves is about.
+	Buckets []string `json:"buckets,omitempty"`
 }
 
 // Probed is the answer to a [Probe]. Gone means that the engine has refused the connection, or has
 // not answered in time.
 type Probed struct {
 	Gone bool `json:"gone"`
+	// Serves means that the engine was seen to admit clients to an active.
+	Serves bool `json:"serves,omitempty"`
 }
 
 // Hello is the request with which a manager opens a session with an agent. Only the cluster's
@@ -283,6 +290,8 @@ type DirectoryNode struct {
 	Addr string `json:"addr"`
 	// ClientAddr is the node's address in the buckets' maps, if that isn't Addr.
 	ClientAddr string `json:"client_addr,omitempty"`
+	// Agent is the address of the node's agent. Only an [Arm] has it.
+	Agent string `json:"agent,omitempty"`
 }
 
 // Start starts the replications and the worker of a bucket. If they are already
