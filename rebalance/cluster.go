@@ -128,6 +128,9 @@ type Cluster struct {
 	settings atomic.Pointer[settings.Live]
 	// reconfiguring is held by [Cluster.Reconfigure].
 	reconfiguring sync.Mutex
+	// reconfigured gets each configuration that Reconfigure applies, as it was given. It may be
+	// nil.
+	reconfigured func(Config)
 	// encryption is the current TLS configuration for nodes; nil means plain TCP.
 	encryption atomic.Pointer[func() (*tls.Config, error)]
 	// peers is the current TLS configuration for agents.

@@ -27,6 +27,7 @@ func (c *Cluster) Reconfigure(ctx context.Context, config Config) (restart []str
 }
 
 func (c *Cluster) reconfigure(ctx context.Context, config Config) (restart []string, err error) {
+	given := config
 	config.TLSSource, config.Peers = c.sources.guard(config.TLSSource), c.sources.guard(config.Peers)
 	if config, err = settings.Check(config); err != nil {
 		return nil, err
@@ -36,6 +37,9 @@ func (c *Cluster) reconfigure(ctx context.Context, config Config) (restart []str
 	restart = fixedFields(c.config, &config)
 	if err := c.setAccess(config); err != nil {
 		return nil, err
+	}
+	if c.reconfigured != nil {
+		c.reconfigured(given)
 	}
 	before := c.settings.Swap(settings.Of(&config))
 	if err := c.control.SettingsChanged(ctx); err != nil {

@@ -100,11 +100,17 @@ func Endpoint(c *cluster.Config, node cluster.Node) kv.Endpoint {
 	}
 }
 
-// Check checks a configuration and fills in its defaults.
-func Check(c cluster.Config) (cluster.Config, error) {
+// Clone returns a configuration that shares no slices or maps with c.
+func Clone(c cluster.Config) cluster.Config {
 	c.Nodes = slices.Clone(c.Nodes)
 	c.Mechanisms = slices.Clone(c.Mechanisms)
 	c.DiskSpace = maps.Clone(c.DiskSpace)
+	return c
+}
+
+// Check checks a configuration and fills in its defaults.
+func Check(c cluster.Config) (cluster.Config, error) {
+	c = Clone(c)
 	seen := map[string]bool{}
 	for _, node := range c.Nodes {
 		if err := CheckNode(node); err != nil {
