@@ -64,7 +64,7 @@ func openAgent(ctx context.Context, config AgentConfig, sources *tlsSources) (*A
 		Endpoint: func(node, addr string) kv.Endpoint { return settings.AgentEndpoint(a.config.Load(), node, addr) },
 		Listen:   config.Listen, Listener: config.Listener, State: config.State, Errors: &catalog.PeerErrors,
 		Log: config.Log, Metrics: config.Metrics, ActorSystem: config.ActorSystem,
-		SetUsers: config.SetUsers, EngineFolder: config.EngineFolder,
+		SetUsers: config.SetUsers, ClosesBucketsItself: config.ClosesBucketsItself, EngineFolder: config.EngineFolder,
 		AfterAdmission: config.AfterAdmission, Expiries: config.Expiries, Release: cmp.Or(config.Release, release.Name),
 	}
 	if config.Peers != nil {
@@ -83,8 +83,8 @@ func openAgent(ctx context.Context, config AgentConfig, sources *tlsSources) (*A
 // connections. Some other fields only take effect with the next [OpenAgent]. Reconfigure returns
 // the names of those that have changed.
 //
-// The fields Release, Log, Metrics, ActorSystem, SetUsers, AfterAdmission, Expiries, Dial and
-// LookupHost are ignored.
+// The fields Release, Log, Metrics, ActorSystem, SetUsers, ClosesBucketsItself, AfterAdmission,
+// Expiries, Dial and LookupHost are ignored.
 func (a *Agent) Reconfigure(config AgentConfig) (restart []string, err error) {
 	if !a.host.Root().Alive() {
 		return nil, a.closedError()

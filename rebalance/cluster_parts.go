@@ -232,9 +232,9 @@ func (c *Cluster) newNodes(documents *store.Buckets) *nodes.Nodes {
 		Name: c.config.Name, Router: c.router, Leadership: c.leadership, Mirror: c.mirror,
 		Health: c.health, DialLiveness: c.commands.DialLiveness, HangUp: c.commands.Directly.Forget,
 		ListLocks: new(enginecmd.KeyedLock), Limits: c.limits, Log: c.log,
-		BeforeClients: c.users.BeforeClients,
-		NodeList:      func(ctx context.Context) ([]byte, error) { return c.publisher.Config(ctx, publish.NodeList) },
-		Refused:       func(bucket, node string, asked time.Time) { c.janitor.Repairer.Refused(bucket, node, asked) },
+		BeforeClients: c.users.BeforeClients, BeforeLoad: c.users.BeforeLoad,
+		NodeList: func(ctx context.Context) ([]byte, error) { return c.publisher.Config(ctx, publish.NodeList) },
+		Refused:  func(bucket, node string, asked time.Time) { c.janitor.Repairer.Refused(bucket, node, asked) },
 		Emptied: func(ctx context.Context, doc store.BucketDoc, node string) error {
 			return c.janitor.Repairer.Emptied(ctx, doc, node)
 		},

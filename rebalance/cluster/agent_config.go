@@ -75,14 +75,20 @@ type AgentConfig struct {
 	// previous call, and don't include the engine's own users. SetUsers must not return nil until
 	// the engine uses the new accounts. Calls never overlap, and often have the same arguments as
 	// the previous call. Leave SetUsers nil if the engine's users are managed elsewhere.
+	//
+	// The agent also uses SetUsers to keep applications out of a restarted engine, which serves
+	// reads, touches and deletions while its copies may still be outdated. It leaves a bucket out
+	// of their privileges until the manager has checked the copies. If that call fails, the engine
+	// doesn't get to load the bucket.
 	SetUsers func(ctx context.Context, passwords, privileges []byte) error
+	// ClosesBucketsItself means that the program keeps applications out of a restarted engine, as
+	// the command does. SetUsers then always gets their full privileges.
+	ClosesBucketsItself bool
 	// AfterAdmission is called when the agent has enabled client traffic on a bucket, before it
 	// tells the manager. It may be nil.
 	//
-	// Use it to protect applications from outdated data. A restarted engine serves reads, touches
-	// and deletions even before traffic is enabled, while its copies may still be outdated. A
-	// program can therefore block access to an engine when it restarts, and lift the block in this
-	// callback.
+	// A program that keeps applications out of a restarted engine by itself can let them in again
+	// in this callback.
 	//
 	// Calls may overlap. If the agent dies just after it has enabled traffic, the callback is never
 	// called.

@@ -31,7 +31,7 @@ var layers = [][]string{
 	{"~mgmt", "~backlog"},
 	{
 		"rebalance/client", "~backup", "~clientcheck", "~conditions", "~settings", "~diverged", "~engineconn", "~findings", "~health",
-		"~insync", "~move",
+		"~insync", "~move", "~remote/admission",
 	},
 
 	// Work on one node, or on one bucket.

@@ -76,9 +76,10 @@ func TestARestartedEngineServesNoClientsUntilItHasTheUsers(t *testing.T) {
 	require.EventuallyWithT(t, func(t *assert.CollectT) {
 		report, err := c.Janitor(ctx)
 		require.NoError(t, err)
-		assert.Contains(t, fmt.Sprint(report.Buckets[0].Errs), "updating its users")
+		assert.Contains(t, fmt.Sprint(report.Buckets[0].Errs), "the disk is full")
 	}, time.Minute, 20*time.Millisecond)
-	require.ErrorIs(t, write(shop), mcbp.StatusTemporaryFailure)
+	require.Error(t, write(shop))
+	assert.Empty(t, node.Buckets(), "the removed user could read a bucket that is loaded")
 
 	broken.Store(false)
 	require.Eventually(t, func() bool {

@@ -202,6 +202,7 @@ func keepDaemon(file *config.Agent, agent *rebalance.AgentConfig) (keeper *daemo
 	}
 	keeper = daemon.NewKeeper(engine)
 	agent.SetUsers, agent.AfterAdmission = keeper.SetUsers, keeper.AfterAdmission
+	agent.ClosesBucketsItself = true
 	ctx, cancel := context.WithCancel(context.Background())
 	var keeping sync.WaitGroup
 	keeping.Go(func() { keeper.Run(ctx, agent.Log.With("part", "keeper")) })

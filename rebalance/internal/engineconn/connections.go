@@ -14,6 +14,9 @@ import (
 // Connections tracks a set of connections to engines, so that broken ones can reconnect as soon as
 // their node comes back.
 type Connections struct {
+	// BeforeLoad is called before a connection makes an engine load a bucket, which only happens if
+	// the call succeeds. It may be nil.
+	BeforeLoad func(ctx context.Context, bucket string) error
 	// AfterAdmission is called when a connection has enabled a bucket's traffic. It may be nil.
 	AfterAdmission func(ctx context.Context, bucket string)
 

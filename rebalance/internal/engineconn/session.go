@@ -157,6 +157,15 @@ func (s sessionKV) FailoverLog(ctx context.Context, vb uint16) ([]kv.FailoverEnt
 }
 
 func (s sessionKV) CreateBucket(ctx context.Context, name, config string) error {
+	if s.owner.BeforeLoad != nil {
+		state, err := s.BucketState(ctx, name)
+		if err == nil && (state == "" || state == MapOnly) {
+			err = s.owner.BeforeLoad(ctx, name)
+		}
+		if err != nil {
+			return err
+		}
+	}
 	return s.do(ctx, func(c *kv.Client) error { return c.CreateBucket(ctx, name, config) })
 }
 

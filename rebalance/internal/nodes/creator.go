@@ -32,16 +32,18 @@ import (
 type Creator struct {
 	Configs
 
-	members   *catalog.Members
-	router    *Router
-	guard     *Guard
-	mirror    *mirror.Service
-	warmups   *Warmups
-	reported  *Reported
-	toWatcher func(msg any)
-	send      enginecmd.Send
-	limits    *cluster.Limits
-	log       *slog.Logger
+	members  *catalog.Members
+	router   *Router
+	guard    *Guard
+	mirror   *mirror.Service
+	warmups  *Warmups
+	reported *Reported
+	// beforeLoad is [Options].BeforeLoad.
+	beforeLoad func(ctx context.Context, node string)
+	toWatcher  func(msg any)
+	send       enginecmd.Send
+	limits     *cluster.Limits
+	log        *slog.Logger
 	// bucketLocks has the locks for creating, changing or deleting a whole bucket on a node.
 	bucketLocks *enginecmd.KeyedLock
 	// missedQuotas is a set of [bucketOn] keys. It has a key for each bucket on a node that has
@@ -201,6 +203,9 @@ func (c *Creator) Open(ctx context.Context, send enginecmd.Send, node string, co
 	collections, err := c.collections(ctx, config.Name, node)
 	if err != nil {
 		return enginecmd.Created{}, err
+	}
+	if c.beforeLoad != nil {
+		c.beforeLoad(ctx, node)
 	}
 	order := enginecmd.Create{Bucket: config.Name, Config: collections + EngineConfig(config), HasManifest: collections != ""}
 	complete := order

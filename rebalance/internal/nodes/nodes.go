@@ -59,6 +59,8 @@ type Options struct {
 	// BeforeClients prepares a node for clients. The node isn't allowed to serve them until this
 	// function has succeeded.
 	BeforeClients func(ctx context.Context, node string) error
+	// BeforeLoad is called before a node is told to load a bucket. It may be nil.
+	BeforeLoad func(ctx context.Context, node string)
 	// Refused is called when a poll finds that a node refuses the clients of a bucket. Its last
 	// argument is the time at which the poll began.
 	Refused func(bucket, node string, asked time.Time)
@@ -125,7 +127,7 @@ func New(o Options, unguarded enginecmd.Send) *Nodes {
 	n.Creator = &Creator{
 		store: o.Store, buckets: o.Buckets, reported: &n.Reported,
 		members: o.Members, router: o.Router, guard: n.Guard, mirror: o.Mirror, warmups: n.Warmups,
-		bucketLocks: bucketLocks, toWatcher: toWatcher, send: send, limits: o.Limits, log: o.Log,
+		bucketLocks: bucketLocks, beforeLoad: o.BeforeLoad, toWatcher: toWatcher, send: send, limits: o.Limits, log: o.Log,
 	}
 	n.Workers = &Workers{
 		members: o.Members, router: o.Router, health: o.Health, guard: n.Guard, beforeClients: o.BeforeClients, toWatcher: toWatcher,

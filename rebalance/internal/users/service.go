@@ -319,6 +319,19 @@ func (s *Service) BeforeClients(ctx context.Context, node string) error {
 	return nil
 }
 
+// BeforeLoad sends the list of users to an agent that hasn't had it since it started. The agent
+// needs the list to keep applications out of a bucket that its engine is about to load.
+//
+// A failure needn't be reported: an agent that has received the list but can't install it refuses
+// to load the bucket, and [Service.BeforeClients] fails too.
+func (s *Service) BeforeLoad(ctx context.Context, node string) {
+	member, _ := s.Members.Get(node) // a node that is only being checked must not get the users
+	peer, _ := s.Agents.Peer(node)
+	if last := s.lastTo(node); member.Agent != "" && s.latest.Load() != nil && (last.instance != peer.Instance || last.err != nil) {
+		_ = s.deliver(ctx, node)
+	}
+}
+
 // deliverAll sends the list of users to each connected agent that may not have the latest revision.
 // An agent that has restarted since it got the list gets it again, because its engine may have been
 // replaced meanwhile.

@@ -34,6 +34,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/guardrail"
 	"github.com/shearpin/shearpin/rebalance/internal/handover"
 	"github.com/shearpin/shearpin/rebalance/internal/health"
+	"github.com/shearpin/shearpin/rebalance/internal/remote/admission"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/engine"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/transport"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/wire"
@@ -71,12 +72,14 @@ type Options struct {
 	Metrics prometheus.Registerer
 	// ActorSystem is as in [actors.Options].
 	ActorSystem *actor.ActorSystem
-	// LocalTLS, EngineFolder, SetUsers, AfterAdmission and Expiries are as in cluster.AgentConfig.
+	// The other fields are as in cluster.AgentConfig.
 	LocalTLS       string
 	Expiries       func() []cluster.CertificateExpiry
 	EngineFolder   string
 	SetUsers       func(ctx context.Context, passwords, privileges []byte) error
 	AfterAdmission func(ctx context.Context, bucket string)
+
+	ClosesBucketsItself bool
 }
 
 // Host is a running agent. Its methods may be called from any goroutine.
@@ -93,6 +96,7 @@ type Host struct {
 	pool              *bucketworker.Pool
 	guardrail         *guardrail.Guard
 	users             *users
+	gate              *admission.Gate // nil unless the agent keeps applications out of a restarted engine
 	fence             *fence
 	reportedStopping  chan struct{}
 	stops             *handover.Relay
@@ -126,6 +130,7 @@ func Open(ctx context.Context, o Options) (*Host, error) {
 	h.serverLock = make(chan struct{}, 1)
 	h.fence = newFence(h)
 	h.nodes.follow(wire.Directory{Nodes: h.fence.file.get().Directory})
+	h.setUpGate()
 	h.replicationEvents.Hear(func(e dcp.Event) { actors.Publish(h.system, e) })
 	h.dial = h.connections.Dial(func(node string) (func() kv.Endpoint, bool) {
 		_, ok := h.nodes.find(node)
@@ -190,12 +195,12 @@ func (h *Host) start(ctx context.Context) error {
 func (h *Host) tree() supervisor.Spec {
 	return supervisor.Spec{
 		Name: "agent of " + h.Node, Strategy: supervisor.RestForOne, Intensity: 3, Log: h.Log, Events: h.supervisorEvents,
-		Children: []supervisor.ChildSpec{
+		Children: append(h.gateChildren(),
 			h.pool.Child(),
 			supervisor.Worker("server", func() actors.Process { return &serverProcess{host: h} }, actors.WithKind("server")),
 			h.newWatch().Child(),
 			h.guardrail.Child(),
-		},
+		),
 	}
 }
 

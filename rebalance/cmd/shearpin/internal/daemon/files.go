@@ -14,6 +14,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/shearpin/shearpin/rebalance/internal/remote/admission"
 	"github.com/shearpin/shearpin/rebalance/internal/users"
 	"github.com/shearpin/shearpin/rebalance/internal/util/atomicfile"
 	"github.com/shearpin/shearpin/rebalance/internal/util/hoststat"
@@ -117,7 +118,7 @@ type keeperEntry struct {
 // The caller must hold the lock on filesLock.
 func (c *Config) writePrivileges(entries object, g gate) error {
 	for _, entry := range entries {
-		g.restrict(entry)
+		admission.Restrict(entry, g.Closed, g.Open)
 	}
 	entries[c.User] = users.Privileges{Domain: "local", Node: []string{"all"}, Buckets: g.managersBuckets()}
 	keeper := users.Privileges{

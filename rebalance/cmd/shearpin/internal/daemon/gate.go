@@ -4,13 +4,12 @@ import (
 	"context"
 	"crypto/rand"
 	"encoding/json"
-	"errors"
 	"fmt"
-	"maps"
 	"os"
 	"slices"
 
 	"github.com/shearpin/shearpin/dcp/mcbp"
+	"github.com/shearpin/shearpin/rebalance/internal/remote/admission"
 	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 )
 
@@ -81,26 +80,6 @@ func (g gate) afterRestart() gate {
 
 func sortedUnion(a, b []string) []string { return slices.Sorted(slices.Values(lists.Union(a, b))) }
 
-// restrict removes access to the closed buckets from one application user's entry in
-// privilegesFile.
-//
-// The entry may grant access to all buckets with the wildcard *, and the file has no way to make
-// exceptions to that. So while any bucket is closed, restrict expands the wildcard into a list of
-// the open buckets.
-func (g gate) restrict(entry any) {
-	fields, _ := entry.(object)
-	buckets, _ := fields["buckets"].(object)
-	if all, has := buckets["*"]; has && len(g.Closed) > 0 {
-		delete(buckets, "*")
-		for _, name := range g.Open {
-			if _, own := buckets[name]; !own {
-				buckets[name] = all
-			}
-		}
-	}
-	maps.DeleteFunc(buckets, func(name string, _ any) bool { return slices.Contains(g.Closed, name) })
-}
-
 // managersBuckets returns the privileges of the manager's user, by bucket. Applications may use
 // that login too. So in a closed bucket, it can't read or change documents, and only keeps what a
 // manager needs to check the copies and to save their changes.
@@ -152,7 +131,7 @@ func (k *Keeper) openBuckets(ctx context.Context) error {
 	for _, name := range sortedUnion(present, k.gate.Closed) {
 		open := !slices.Contains(k.gate.Closed, name)
 		if !open && slices.Contains(present, name) {
-			if open, err = k.admitsClients(ctx, name); err != nil {
+			if open, err = admission.AdmitsClients(ctx, k.client, name); err != nil {
 				return fmt.Errorf("checking whether bucket %s admits clients: %w", name, err)
 			}
 		}
@@ -179,32 +158,4 @@ func (k *Keeper) openBuckets(ctx context.Context) error {
 	}
 	k.gate = nil
 	return nil
-}
-
-// noBucket is a special name: selecting it leaves a connection without a selected bucket. A
-// [Keeper] doesn't leave a bucket selected, because the engine would close the connection if that
-// bucket were deleted.
-const noBucket = "@no bucket@"
-
-// admitsClients asks the engine whether client traffic has been enabled for a bucket.
-//
-// It returns false for a config-only bucket, which has a configuration but no data yet.
-// Applications must be kept out of such a bucket, because the engine may load outdated vbuckets
-// into it at any time, without closing the connections that have selected it.
-func (k *Keeper) admitsClients(ctx context.Context, bucket string) (admits bool, err error) {
-	if err = k.client.SelectBucket(ctx, bucket); err == nil {
-		err = k.client.Stats(ctx, "", func(key, value string) {
-			admits = admits || (key == "ep_degraded_mode" && (value == "false" || value == "0"))
-		})
-	}
-	if err != nil && !isUnready(err) {
-		return false, err
-	}
-	return admits, k.client.SelectBucket(ctx, noBucket)
-}
-
-// isUnready reports whether an error means that a bucket is config-only, or is being loaded or
-// deleted.
-func isUnready(err error) bool {
-	return errors.Is(err, mcbp.StatusConfigOnly) || errors.Is(err, mcbp.StatusKeyNotFound) || errors.Is(err, mcbp.StatusTemporaryFailure)
 }

@@ -17,6 +17,7 @@ import (
 
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/dcp/mcbp"
+	"github.com/shearpin/shearpin/rebalance/internal/remote/admission"
 	"github.com/shearpin/shearpin/rebalance/internal/util/hoststat"
 )
 
@@ -337,10 +338,10 @@ func (k *Keeper) readBack(ctx context.Context, log *slog.Logger) error {
 				log.Warn("daemon_needs_restart", "reason", k.unapplied)
 			}
 		}
-		if isUnready(err) {
+		if admission.IsUnready(err) {
 			err = nil
 		}
-		if err = cmp.Or(err, k.client.SelectBucket(ctx, noBucket)); err != nil || !k.mustReadBack {
+		if err = cmp.Or(err, k.client.SelectBucket(ctx, admission.NoBucket)); err != nil || !k.mustReadBack {
 			break
 		}
 	}
