@@ -98,7 +98,7 @@ func TestBucketNameIsValidatedBeforeNodesAreChanged(t *testing.T) {
 		} {
 			require.ErrorContains(t, fc.cluster.AddNode(t.Context(), Node{Name: name, Addr: "n9:1"}), why)
 		}
-		require.NoError(t, fc.cluster.CreateBucket(t.Context(), BucketConfig{Name: "A-b_c.9%", VBuckets: 4}))
+		require.NoError(t, fc.cluster.CreateBucket(t.Context(), BucketConfig{Name: "A-b_c.9%", VBuckets: 4, NoReplicas: true}))
 	})
 }
 
@@ -107,7 +107,7 @@ func TestANewBucketsNumberOfVBucketsIsAPowerOfTwo(t *testing.T) {
 		fc := &fakeCluster{t: t, world: newFakeWorld(2), store: store.NewMemory()}
 		fc.open(2)
 		defer fc.close()
-		odd := BucketConfig{Name: "orders", VBuckets: 12}
+		odd := BucketConfig{Name: "orders", VBuckets: 12, NoReplicas: true}
 		require.ErrorIs(t, fc.cluster.CreateBucket(t.Context(), odd), ErrInvalidSetting)
 		assert.False(t, fc.world.nodes["n0"].exists, "nothing is left on the nodes")
 

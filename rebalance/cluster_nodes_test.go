@@ -255,7 +255,7 @@ func TestNodesGetCopiesInProportionToWeight(t *testing.T) {
 		heavy := fakeNodeNamed(1)
 		heavy.Weight = 3
 		require.NoError(t, fc.cluster.AddNode(t.Context(), heavy))
-		require.NoError(t, fc.cluster.CreateBucket(t.Context(), BucketConfig{Name: "orders", VBuckets: 16}))
+		require.NoError(t, fc.cluster.CreateBucket(t.Context(), BucketConfig{Name: "orders", VBuckets: 16, NoReplicas: true}))
 		m, err := fc.cluster.Map(t.Context(), "orders")
 		require.NoError(t, err)
 		assert.Equal(t, map[string]int{"n0": 4, "n1": 12}, actives(m))

@@ -32,7 +32,7 @@ var forbidden = []string{strings.Repeat("x", 1025), "a\nState idle", "a\x1b[2J",
 func TestNoSettingOfANewBucketCanAddAParameterToTheEngine(t *testing.T) {
 	withTwoNodes(t, func(t *testing.T, fc *fakeCluster) {
 		const smuggled = "x;max_item_size=1234"
-		usual := BucketConfig{Name: "orders", VBuckets: 4}
+		usual := BucketConfig{Name: "orders", VBuckets: 4, NoReplicas: true}
 		for _, s := range settings.Table(usual.Kind) {
 			bucket := usual
 			s.Set(&bucket, smuggled)

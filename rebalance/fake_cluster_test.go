@@ -67,7 +67,7 @@ func inFakes(t *testing.T, nodes, members int, bucket BucketConfig, test func(t 
 // openWith manages the first nodes, with a bucket on them that has documents.
 func (fc *fakeCluster) openWith(nodes int, bucket BucketConfig) {
 	fc.open(nodes)
-	bucket.Name, bucket.AnyVBuckets = "orders", true
+	bucket.Name, bucket.AnyVBuckets, bucket.NoReplicas = "orders", true, bucket.Replicas == 0
 	require.NoError(fc.t, fc.cluster.CreateBucket(fc.t.Context(), bucket))
 	fc.world.write(100)
 	fc.before = fc.world.data()

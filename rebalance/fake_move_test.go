@@ -51,7 +51,9 @@ func inMoveWorld(t *testing.T, chain vbmap.Chain, test func(t *testing.T, w *mov
 
 // begin creates the bucket, gives its vbucket the chain, and has the janitor create the copies.
 func (w *moveWorld) begin(chain vbmap.Chain) {
-	require.NoError(w.t, w.cluster.CreateBucket(w.t.Context(), BucketConfig{Name: "orders", VBuckets: 1, Replicas: len(chain) - 1}))
+	require.NoError(w.t, w.cluster.CreateBucket(w.t.Context(), BucketConfig{
+		Name: "orders", VBuckets: 1, Replicas: len(chain) - 1, NoReplicas: len(chain) == 1,
+	}))
 	w.world.mu.Lock()
 	for _, node := range w.world.nodes {
 		clear(node.copies)

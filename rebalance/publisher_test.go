@@ -475,7 +475,7 @@ func TestJoiningNodeCanReduceAdvertisedCapabilities(t *testing.T) {
 		fc.world.nodes["n3"].features = agreed72
 		fc.open(3)
 		defer fc.close()
-		require.NoError(t, fc.cluster.CreateBucket(t.Context(), BucketConfig{Name: "orders", VBuckets: 4}))
+		require.NoError(t, fc.cluster.CreateBucket(t.Context(), BucketConfig{Name: "orders", VBuckets: 4, NoReplicas: true}))
 		assert.Contains(t, fc.world.publishedCapabilities(t, "n0"), "rangeScan")
 
 		fc.addNode()
@@ -496,7 +496,7 @@ func TestCapabilitiesAreUpdatedAfterAnUpgrade(t *testing.T) {
 		fc := &fakeCluster{t: t, world: newFakeWorld(2), store: store.NewMemory()}
 		fc.open(2)
 		defer fc.close()
-		require.NoError(t, fc.cluster.CreateBucket(t.Context(), BucketConfig{Name: "orders", VBuckets: 4}))
+		require.NoError(t, fc.cluster.CreateBucket(t.Context(), BucketConfig{Name: "orders", VBuckets: 4, NoReplicas: true}))
 		assert.NotContains(t, fc.world.publishedCapabilities(t, "n0"), "rangeScan")
 		fc.world.mu.Lock()
 		for _, n := range fc.world.nodes {

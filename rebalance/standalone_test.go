@@ -196,7 +196,10 @@ func TestCreateBucketAdoptsTheDocumentsOfAStandaloneNode(t *testing.T) {
 	var size *rebalance.BucketSizeError
 	require.ErrorAs(t, cluster.CreateBucket(w.Ctx, wrong), &size)
 	assert.Equal(t, &rebalance.BucketSizeError{Bucket: stock.Name, Has: 16, Needed: 32, Documents: true}, size)
-	require.NoError(t, cluster.CreateBucket(w.Ctx, stock))
+	require.NoError(t, cluster.CreateBucket(w.Ctx, rebalance.BucketConfig{Name: stock.Name, VBuckets: stock.VBuckets}))
+	status, err := cluster.Status(w.Ctx)
+	require.NoError(t, err)
+	assert.Equal(t, 1, status.Buckets[0].Replicas)
 	requireStandaloneDocuments(w, stock, "here", "n2")
 	run, err := cluster.Rebalance(w.Ctx, rebalance.Request{})
 	require.NoError(t, err)

@@ -38,8 +38,8 @@ type Node = cluster.Node
 
 // BucketConfig describes a bucket for [Cluster.CreateBucket]. Its main fields are
 // [cluster.BucketConfig.Name], [cluster.BucketConfig.VBuckets] (default 1024),
-// [cluster.BucketConfig.Replicas] (default 0) and [cluster.BucketConfig.QuotaBytes], the memory
-// quota on each node.
+// [cluster.BucketConfig.Replicas] (default 2, if there are enough nodes) and
+// [cluster.BucketConfig.QuotaBytes], the memory quota on each node.
 //
 // The definition is [cluster.BucketConfig].
 type BucketConfig = cluster.BucketConfig

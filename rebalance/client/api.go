@@ -83,7 +83,8 @@ type Bucket struct {
 	AnyVBuckets bool `json:"any_vbuckets,omitempty"`
 	// AllowLoss allows the bucket to be created on existing files that lack some of its vbuckets.
 	AllowLoss bool `json:"allow_loss,omitempty"`
-	// Replicas defaults to 1.
+	// Replicas defaults to 2, or to 1 for an ephemeral bucket, but to at most one fewer than the
+	// cluster has nodes. 0 means none.
 	Replicas   *int   `json:"replicas"`
 	QuotaBytes int64  `json:"quota_bytes,omitempty"`
 	Directory  string `json:"directory,omitempty"`

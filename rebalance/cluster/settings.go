@@ -58,8 +58,13 @@ type BucketConfig struct {
 	// lost: the creation reports them as an error, and a rebalance with [Request].AllowLoss
 	// recreates them.
 	AllowLoss bool `json:"-"`
-	// Replicas is how many copies there are besides the active, 0 to 3.
+	// Replicas is how many copies there are besides the active, up to 3. 0 means two, or one for an
+	// ephemeral bucket, but at most one fewer than the cluster has nodes. If the nodes already have
+	// the bucket's files, 0 means as many as those have.
 	Replicas int
+	// NoReplicas asks for a bucket without replicas, so that the loss of a node loses its
+	// documents.
+	NoReplicas bool `json:"-"`
 	// QuotaBytes is the memory that each node may use for the bucket; 0 means 256 MiB.
 	QuotaBytes int64
 	// Directory is where each node keeps the bucket's files, a path on that node. Empty means

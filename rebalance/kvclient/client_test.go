@@ -43,7 +43,7 @@ func open(t *testing.T, node rebalance.Node) *rebalance.Cluster {
 	cluster, err := rebalance.Open(t.Context(), rebalance.Config{Nodes: []rebalance.Node{node}, Credentials: login})
 	require.NoError(t, err)
 	t.Cleanup(func() { assert.NoError(t, cluster.Close(context.Background())) })
-	require.NoError(t, cluster.CreateBucket(t.Context(), rebalance.BucketConfig{Name: "orders", VBuckets: 8}))
+	require.NoError(t, cluster.CreateBucket(t.Context(), rebalance.BucketConfig{Name: "orders", VBuckets: 8, NoReplicas: true}))
 	return cluster
 }
 
@@ -155,7 +155,7 @@ func Example() {
 	cluster, err := rebalance.Open(ctx, rebalance.Config{Nodes: []rebalance.Node{{Name: "n0", Addr: node.Addr()}}})
 	must(err)
 	defer func() { must(cluster.Close(ctx)) }()
-	must(cluster.CreateBucket(ctx, rebalance.BucketConfig{Name: "orders", VBuckets: 8}))
+	must(cluster.CreateBucket(ctx, rebalance.BucketConfig{Name: "orders", VBuckets: 8, NoReplicas: true}))
 
 	orders := kvclient.New(kvclient.Options{Bucket: "orders", Seeds: []string{node.Addr()}})
 	defer orders.Close()

@@ -224,7 +224,9 @@ func TestANewActiveTakesWritesToAKeyInDoubt(t *testing.T) {
 	for name, write := range writes {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				kit, manager := rebalancetest.Open(t, rebalancetest.Options{Nodes: 2}, rebalance.BucketConfig{Name: "orders", VBuckets: 1})
+				kit, manager := rebalancetest.Open(t, rebalancetest.Options{Nodes: 2}, rebalance.BucketConfig{
+					Name: "orders", VBuckets: 1, NoReplicas: true,
+				})
 				m, err := manager.Map(t.Context(), "orders")
 				require.NoError(t, err)
 				c := connectFromAfar(t, kit.Config())
@@ -430,7 +432,7 @@ func (c narrowConn) Write(p []byte) (sent int, err error) {
 
 func TestAConnectionThatKeepsAnsweringIsNotReset(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		kit, _ := rebalancetest.Open(t, rebalancetest.Options{}, rebalance.BucketConfig{Name: "orders", VBuckets: 1})
+		kit, _ := rebalancetest.Open(t, rebalancetest.Options{}, rebalance.BucketConfig{Name: "orders", VBuckets: 1, NoReplicas: true})
 		config := kit.Config()
 		client := connect(t, kvclient.Options{
 			Bucket: "orders", Seeds: []string{config.Nodes[0].Addr}, Credentials: config.Credentials,

@@ -78,7 +78,7 @@ func TestClientGetsNewMapOfRecreatedBucketImmediately(t *testing.T) {
 	inMemory(t, func(t *testing.T, network *memnet.Network, cluster *rebalance.Cluster, client *kvclient.Client) {
 		_, err := cluster.DeleteBucket(t.Context(), "orders", rebalance.DiscardDocuments())
 		require.NoError(t, err)
-		require.NoError(t, cluster.CreateBucket(t.Context(), rebalance.BucketConfig{Name: "orders", VBuckets: 16}))
+		require.NoError(t, cluster.CreateBucket(t.Context(), rebalance.BucketConfig{Name: "orders", VBuckets: 16, NoReplicas: true}))
 		writeAll(t, client)
 		fresh := connect(t, kvclient.Options{Bucket: "orders", Seeds: []string{"n1:11210"}, Dial: network.Dialer("fresh")})
 		for i := range keys {

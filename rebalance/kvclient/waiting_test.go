@@ -314,7 +314,9 @@ func TestABatchWithAMalformedRequestSendsNothing(t *testing.T) {
 
 func TestSetsToAPendingVBucketHoldUpNoOthers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		kit, manager := rebalancetest.Open(t, rebalancetest.Options{Nodes: 2}, rebalance.BucketConfig{Name: "orders", VBuckets: 2})
+		kit, manager := rebalancetest.Open(t, rebalancetest.Options{Nodes: 2}, rebalance.BucketConfig{
+			Name: "orders", VBuckets: 2, NoReplicas: true,
+		})
 		m, err := manager.Map(t.Context(), "orders")
 		require.NoError(t, err)
 		require.NoError(t, manager.Close(t.Context()))

@@ -16,7 +16,7 @@ import (
 // restarts it, and the rebalance is aborted.
 func crashAbortsRebalance(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		ctx, orders := t.Context(), rebalance.BucketConfig{Name: "orders", VBuckets: 8}
+		ctx, orders := t.Context(), rebalance.BucketConfig{Name: "orders", VBuckets: 8, NoReplicas: true}
 		kit, manager := rebalancetest.Open(t, rebalancetest.Options{Agents: true}, orders)
 		require.NoError(t, kit.Write(ctx, "orders", 100))
 		require.NoError(t, manager.AddNode(ctx, kit.StartNode("new")))

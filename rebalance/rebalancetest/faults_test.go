@@ -21,7 +21,7 @@ import (
 func TestEachInjectedCrashAbortsOneRebalance(t *testing.T) {
 	inEveryMode(t, func(t *testing.T, options rebalancetest.Options) {
 		options.Nodes = 1
-		kit, manager := rebalancetest.Open(t, options, rebalance.BucketConfig{Name: "orders", VBuckets: 2})
+		kit, manager := rebalancetest.Open(t, options, rebalance.BucketConfig{Name: "orders", VBuckets: 2, NoReplicas: true})
 		require.NoError(t, kit.Write(t.Context(), "orders", 10))
 		require.NoError(t, manager.AddNode(t.Context(), kit.StartNode("new")))
 		events := manager.ReplicationEvents().Subscribe(1024)

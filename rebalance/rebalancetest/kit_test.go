@@ -25,7 +25,7 @@ import (
 
 var (
 	orders       = rebalance.BucketConfig{Name: "orders", VBuckets: 4, Replicas: 1}
-	unreplicated = rebalance.BucketConfig{Name: "orders", VBuckets: 4}
+	unreplicated = rebalance.BucketConfig{Name: "orders", VBuckets: 4, NoReplicas: true}
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }

@@ -102,7 +102,7 @@ func TestAFailedCreationLeavesNoBucketBehind(t *testing.T) {
 	for name, node := range w.Nodes {
 		assert.Zero(t, node.VBuckets("invoices"), name)
 	}
-	require.NoError(t, w.Cluster.CreateBucket(w.Ctx, rebalance.BucketConfig{Name: "invoices", VBuckets: 16}))
+	require.NoError(t, w.Cluster.CreateBucket(w.Ctx, rebalance.BucketConfig{Name: "invoices", VBuckets: 16, NoReplicas: true}))
 }
 
 // Work that grows with the number of buckets shows in their epochs: each repair takes one.

@@ -26,7 +26,9 @@ func withDefaults(t *testing.T, replicas int, test func(c watchedCluster)) {
 	synctest.Test(t, func(t *testing.T) {
 		c := watchedCluster{T: t, faults: fault.NewScript(1)}
 		options := rebalancetest.Options{Nodes: 4, Agents: true, ConfigureEngine: func(o *kvnode.Options) { o.Faults = c.faults }}
-		c.Kit, c.manager = rebalancetest.Open(t, options, rebalance.BucketConfig{Name: "orders", VBuckets: 8, Replicas: replicas})
+		c.Kit, c.manager = rebalancetest.Open(t, options, rebalance.BucketConfig{
+			Name: "orders", VBuckets: 8, Replicas: replicas, NoReplicas: replicas == 0,
+		})
 		require.NoError(t, c.manager.SetAutoFailover(t.Context(), rebalance.AutoFailoverSettings{
 			Mode: rebalance.AutoFailoverOn, After: 15, RebuildAfter: 1, AddBackAfter: 30, HandOver: new(true), DiskPeriod: 20,
 		}))

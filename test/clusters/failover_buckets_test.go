@@ -63,7 +63,7 @@ func newTwoBuckets(t *testing.T, kind rebalance.BucketKind) *twoBuckets {
 		c.AutoFailover = rebalance.AutoFailoverSettings{Mode: rebalance.AutoFailoverOn, After: 2, RebuildAfter: 1, AddBackAfter: 2}
 		w.config = *c
 	})
-	require.NoError(t, w.Cluster.CreateBucket(w.Ctx, rebalance.BucketConfig{Name: "cache", VBuckets: 8, Kind: kind}))
+	require.NoError(t, w.Cluster.CreateBucket(w.Ctx, rebalance.BucketConfig{Name: "cache", VBuckets: 8, Kind: kind, NoReplicas: true}))
 	w.writeAll("orders")
 	w.writeAll("cache")
 	actortest.Elapse(3 * time.Second) // until the documents are on disk, and the manager has seen them

@@ -17,7 +17,7 @@ import (
 	"github.com/shearpin/shearpin/test/support/clustertest"
 )
 
-var unreplicated = rebalance.BucketConfig{Name: "orders", VBuckets: 4}
+var unreplicated = rebalance.BucketConfig{Name: "orders", VBuckets: 4, NoReplicas: true}
 
 // withoutDisk restarts n1 without its files, which had the only copies of two vbuckets. The
 // function that it returns restarts n1 with those files.

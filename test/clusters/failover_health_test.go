@@ -246,7 +246,9 @@ func TestANodeThatPersistsNothingIsFailedOverAfterTheDiskPeriod(t *testing.T) {
 func TestNoRestartIsAdvisedWhileANodeThatPersistsNothingHasLostVBuckets(t *testing.T) {
 	long.Only(t)
 	inWatchedCluster(t, rebalance.Never, func(c watchedCluster) {
-		require.NoError(c, c.manager.CreateBucket(c.Context(), rebalance.BucketConfig{Name: "single", VBuckets: 6, AnyVBuckets: true}))
+		require.NoError(c, c.manager.CreateBucket(c.Context(), rebalance.BucketConfig{
+			Name: "single", VBuckets: 6, AnyVBuckets: true, NoReplicas: true,
+		}))
 		defer c.stopFlusher().Remove()
 		actortest.Elapse(70 * time.Second)
 		_, err := c.manager.Failover(c.Context(), rebalance.FailoverRequest{Nodes: []string{"n2"}, AllowUnsafe: true})
@@ -261,7 +263,9 @@ func TestNoRestartIsAdvisedWhileANodeThatPersistsNothingHasLostVBuckets(t *testi
 func TestARefusedFailoverAdvisesNoStartOfAnEngineThatPersistsNothing(t *testing.T) {
 	long.Only(t)
 	inWatchedCluster(t, 60, func(c watchedCluster) {
-		require.NoError(c, c.manager.CreateBucket(c.Context(), rebalance.BucketConfig{Name: "single", VBuckets: 6, AnyVBuckets: true}))
+		require.NoError(c, c.manager.CreateBucket(c.Context(), rebalance.BucketConfig{
+			Name: "single", VBuckets: 6, AnyVBuckets: true, NoReplicas: true,
+		}))
 		defer c.stopFlusher().Remove()
 		require.NoError(c, c.Write(c.Context(), "single", 50))
 		actortest.Elapse(3 * time.Minute)

@@ -27,6 +27,9 @@ type kitCluster struct {
 var replicated = rebalance.BucketConfig{Name: "orders", VBuckets: 6, Replicas: 1}
 
 func openKit(t *testing.T, nodes int, buckets ...rebalance.BucketConfig) kitCluster {
+	for i := range buckets {
+		buckets[i].NoReplicas = buckets[i].Replicas == 0
+	}
 	kit, manager := rebalancetest.Open(t, rebalancetest.Options{Nodes: nodes, Agents: true}, buckets...)
 	for _, bucket := range buckets {
 		require.NoError(t, kit.Write(t.Context(), bucket.Name, 30))

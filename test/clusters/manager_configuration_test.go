@@ -41,7 +41,7 @@ func TestReconfigureAppliesWhatItCanAndListsWhatNeedsARestart(t *testing.T) {
 	assert.Equal(t, []string{"Limits", "Seed"}, restart)
 	assert.Equal(t, []rebalance.Node{w.Node("n0"), w.Node("n1")}, w.Cluster.Nodes())
 	assert.Equal(t, 2, w.Cluster.Throttle().MovesPerNode)
-	require.NoError(t, w.Cluster.CreateBucket(w.Ctx, rebalance.BucketConfig{Name: "invoices", VBuckets: 4}))
+	require.NoError(t, w.Cluster.CreateBucket(w.Ctx, rebalance.BucketConfig{Name: "invoices", VBuckets: 4, NoReplicas: true}))
 
 	// Changes that commands have made since then are kept.
 	require.NoError(t, w.Cluster.SetThrottle(w.Ctx, rebalance.Throttle{MovesPerNode: 1}))

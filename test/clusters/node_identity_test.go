@@ -41,7 +41,7 @@ func TestASecondNameForAnEngineIsRefused(t *testing.T) {
 func TestAnEngineOfAnotherClusterIsRefusedWithThatClustersName(t *testing.T) {
 	one, other := clustertest.StartEngine(t), clustertest.StartEngine(t)
 	first := clustertest.Open(t, rebalance.Config{Name: "shop", Nodes: []rebalance.Node{one("n1")}})
-	require.NoError(t, first.CreateBucket(t.Context(), rebalance.BucketConfig{Name: "orders", VBuckets: 4}))
+	require.NoError(t, first.CreateBucket(t.Context(), rebalance.BucketConfig{Name: "orders", VBuckets: 4, NoReplicas: true}))
 
 	second := clustertest.Open(t, rebalance.Config{Name: "lab", Nodes: []rebalance.Node{other("a")}})
 	err := second.AddNode(t.Context(), viaLocalhost(one("b")))

@@ -42,7 +42,7 @@ func TestAgentsReportTheResourcesOfTheirMachine(t *testing.T) {
 			time.Minute, 10*time.Millisecond)
 		return status
 	}
-	require.NoError(t, c.CreateBucket(ctx, rebalance.BucketConfig{Name: "orders", VBuckets: 4}))
+	require.NoError(t, c.CreateBucket(ctx, rebalance.BucketConfig{Name: "orders", VBuckets: 4, NoReplicas: true}))
 	n0 := await(func(s rebalance.Status) bool { return s.Nodes[0].Machine != nil && s.Nodes[0].Memory.Quota > 0 }).Nodes[0]
 	assert.NotZero(t, n0.Disk.Size)
 	assert.NotNil(t, n0.Disk.Free)
@@ -52,7 +52,7 @@ func TestAgentsReportTheResourcesOfTheirMachine(t *testing.T) {
 	require.NoError(t, err)
 	require.Len(t, change.Limits, 1)
 	assert.Contains(t, change.Limits[0], "the quota is too high for n0")
-	require.NoError(t, c.CreateBucket(ctx, rebalance.BucketConfig{Name: "small", VBuckets: 4}))
+	require.NoError(t, c.CreateBucket(ctx, rebalance.BucketConfig{Name: "small", VBuckets: 4, NoReplicas: true}))
 	limits, err := c.BucketLimits(ctx, "small")
 	require.NoError(t, err)
 	assert.Len(t, limits, 1, "it is the sum that counts")

@@ -35,7 +35,7 @@ func TestNeighbouringReleasesTakeOverAnyHealing(t *testing.T) {
 	} {
 		t.Run(kind, func(t *testing.T) {
 			t.Parallel()
-			s := newSelfHealing(t, `{name: orders, vbuckets: 16}`)
+			s := newSelfHealing(t, `{name: orders, vbuckets: 16, replicas: 1}`)
 			s.eachKey(func(c *kvclient.Client, key string) error {
 				_, err := c.SetDurably(t.Context(), key, kv.Item{Value: []byte(key)})
 				return err
@@ -67,7 +67,7 @@ func TestNeighbouringReleasesTakeOverAnyHealing(t *testing.T) {
 // A manager of the other release brings back a node that has handed over.
 func TestNeighbouringReleasesEndAHandover(t *testing.T) {
 	t.Parallel()
-	s := newSelfHealing(t, `{name: orders, vbuckets: 16}`)
+	s := newSelfHealing(t, `{name: orders, vbuckets: 16, replicas: 1}`)
 	s.eachKey(func(c *kvclient.Client, key string) error {
 		_, err := c.Set(t.Context(), key, kv.Item{Value: []byte(key)})
 		return err
@@ -99,7 +99,7 @@ func TestNeighbouringReleasesEndAHandover(t *testing.T) {
 // A graceful failover swaps roles in batches, and without a second chain if there are two copies.
 func TestNeighbouringReleasesSwapInBatches(t *testing.T) {
 	t.Parallel()
-	s := newSelfHealing(t, `{name: orders, vbuckets: 128}, {name: stock, vbuckets: 64, replicas: 2}`)
+	s := newSelfHealing(t, `{name: orders, vbuckets: 128, replicas: 1}, {name: stock, vbuckets: 64, replicas: 2}`)
 	require.True(t, s.succeeds("shearpin auto-failover off"))
 	write := func(c *kvclient.Client, key string) error {
 		_, err := c.SetDurably(t.Context(), key, kv.Item{Value: []byte(key)})

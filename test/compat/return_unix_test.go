@@ -64,7 +64,7 @@ func (s selfHealing) await(condition func(rebalance.Status) bool) (status rebala
 // to the store.
 func TestNeighbouringReleasesKeepAWaitingBucket(t *testing.T) {
 	t.Parallel()
-	s := newSelfHealing(t, `{name: cache, vbuckets: 8, replicas: 0}, {name: orders, vbuckets: 8}`)
+	s := newSelfHealing(t, `{name: cache, vbuckets: 8, replicas: 0}, {name: orders, vbuckets: 8, replicas: 1}`)
 	isRefused := func(status rebalance.Status) bool {
 		d := status.AutoFailover.Decision
 		return d != nil && d.Refused == rebalance.RefusedNoCopy
@@ -91,7 +91,7 @@ func TestNeighbouringReleasesKeepAWaitingBucket(t *testing.T) {
 // An agent that can't save diverged changes keeps its node out until it is upgraded.
 func TestNeighbouringReleasesAddANodeBack(t *testing.T) {
 	t.Parallel()
-	s := newSelfHealing(t, `{name: orders, vbuckets: 8}`)
+	s := newSelfHealing(t, `{name: orders, vbuckets: 8, replicas: 1}`)
 
 	// Without its agent, the engine doesn't learn of its failover, and takes writes.
 	engine := s.processes["n1"].cmd.Process

@@ -259,7 +259,9 @@ func TestAddressChangeCountsAsCrash(t *testing.T) {
 	long.Only(t)
 	withAndWithoutAgents(t, func(t *testing.T, e *testEnv) {
 		c := e.open(e.config(e.startNew("a", "b")...))
-		require.NoError(t, c.CreateBucket(e.ctx, rebalance.BucketConfig{Name: bucket, VBuckets: vbuckets, AnyVBuckets: true}))
+		require.NoError(t, c.CreateBucket(e.ctx, rebalance.BucketConfig{
+			Name: bucket, VBuckets: vbuckets, AnyVBuckets: true, NoReplicas: true,
+		}))
 		e.write(e.client("a"), "first")
 		e.await(c, rebalance.Settled)
 		require.NoError(t, c.EditNodes(e.ctx, editsTo(e.move("b", "elsewhere"))))

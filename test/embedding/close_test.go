@@ -31,7 +31,7 @@ func (e *testEnv) call(receiver any, name string) []reflect.Value {
 		"AwaitNode":        {"n1"},
 		"Backup":           {io.Discard},
 		"CheckFailover":    {rebalance.FailoverRequest{Nodes: []string{"n1"}, AllowUnsafe: true}},
-		"CreateBucket":     {rebalance.BucketConfig{Name: "other", VBuckets: 2}},
+		"CreateBucket":     {rebalance.BucketConfig{Name: "other", VBuckets: 2, NoReplicas: true}},
 		"EditBucket":       {bucket, rebalance.BucketEdit{Replicas: new(2)}},
 		"EditNode":         {"n1", rebalance.NodeEdit{Weight: new(2)}},
 		"EditNodes":        {map[string]rebalance.NodeEdit{"n1": {Weight: new(3)}}},

@@ -49,7 +49,7 @@ func (e *testEnv) inTakeover(takes time.Duration) *rebalance.Cluster {
 		return slowTakeover{conn, func() { reach(); <-time.After(takes) }}, nil // in virtual time
 	}
 	c := e.open(config)
-	require.NoError(e.t, c.CreateBucket(e.ctx, rebalance.BucketConfig{Name: bucket, VBuckets: 2}))
+	require.NoError(e.t, c.CreateBucket(e.ctx, rebalance.BucketConfig{Name: bucket, VBuckets: 2, NoReplicas: true}))
 	e.write(e.client("n0"), "paid")
 	require.NoError(e.t, c.AddNode(e.ctx, nodes[1]))
 	_, err := c.Rebalance(e.ctx, rebalance.Request{})

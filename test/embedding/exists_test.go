@@ -25,7 +25,11 @@ func TestEveryTakenNameMatchesErrExistsAndItsEarlierError(t *testing.T) {
 			create  func() error
 			earlier error
 		}{
-			{func() error { return c.CreateBucket(ctx, rebalance.BucketConfig{Name: "stock", VBuckets: 2}) }, store.ErrConflict},
+			{func() error {
+				return c.CreateBucket(ctx, rebalance.BucketConfig{
+					Name: "stock", VBuckets: 2, NoReplicas: true,
+				})
+			}, store.ErrConflict},
 			{collection("shop"), rebalance.ErrInvalidSetting},
 			{collection("shop.carts"), rebalance.ErrInvalidSetting},
 		} {

@@ -281,7 +281,9 @@ func TestReconcileRefusesAnInvalidList(t *testing.T) {
 func TestReconcileKeepsANodeThatABucketWaitsFor(t *testing.T) {
 	long.Only(t)
 	withEnv(t, true, programTest(func(t *testing.T, p *program) {
-		require.NoError(t, p.manager.CreateBucket(p.ctx, rebalance.BucketConfig{Name: "unreplicated", VBuckets: 3, AnyVBuckets: true}))
+		require.NoError(t, p.manager.CreateBucket(p.ctx, rebalance.BucketConfig{
+			Name: "unreplicated", VBuckets: 3, AnyVBuckets: true, NoReplicas: true,
+		}))
 		require.NoError(t, p.manager.SetAutoFailover(p.ctx, rebalance.AutoFailoverSettings{Mode: rebalance.AutoFailoverOn, After: 1}))
 		p.await(p.manager, rebalance.Settled)
 		p.stop(p.machines["c"])

@@ -187,7 +187,7 @@ func (l *loop) acknowledgeAndConverge(bucket string) {
 	l.until("convergence", l.hasConverged)
 }
 
-var sessions = rebalance.BucketConfig{Name: "sessions", VBuckets: 3, AnyVBuckets: true, Kind: rebalance.Ephemeral}
+var sessions = rebalance.BucketConfig{Name: "sessions", VBuckets: 3, AnyVBuckets: true, Kind: rebalance.Ephemeral, NoReplicas: true}
 
 func TestOutageFromALostDiskEndsBesideACache(t *testing.T) {
 	withAndWithoutAutoFailover(t, func(_ *testing.T, l *loop) {
@@ -198,7 +198,7 @@ func TestOutageFromALostDiskEndsBesideACache(t *testing.T) {
 
 func TestOutageFromALostDiskOnlyLastsInBucketsWithoutReplicas(t *testing.T) {
 	withAndWithoutAutoFailover(t, func(t *testing.T, l *loop) {
-		l.loseDisk(rebalance.BucketConfig{Name: "unreplicated", VBuckets: 3, AnyVBuckets: true})
+		l.loseDisk(rebalance.BucketConfig{Name: "unreplicated", VBuckets: 3, AnyVBuckets: true, NoReplicas: true})
 		require.ErrorContains(t, l.result.Loss, "call Failover with AllowUnsafe")
 		require.Contains(t, l.status().Buckets[1].Servers, "c")
 
@@ -225,7 +225,9 @@ func TestOutageOfACacheEndsOnceItsLossIsAccepted(t *testing.T) {
 
 func TestABucketKeepsWaitingForItsNodeUnderTheNextManager(t *testing.T) {
 	withLoop(t, func(t *testing.T, l *loop) {
-		require.NoError(t, l.manager.CreateBucket(l.ctx, rebalance.BucketConfig{Name: "unreplicated", VBuckets: 3, AnyVBuckets: true}))
+		require.NoError(t, l.manager.CreateBucket(l.ctx, rebalance.BucketConfig{
+			Name: "unreplicated", VBuckets: 3, AnyVBuckets: true, NoReplicas: true,
+		}))
 		l.await(l.manager, rebalance.Settled)
 		l.kill["c"]()
 		l.want("a", "b")

@@ -25,7 +25,9 @@ func (e *testEnv) another(nodes ...rebalance.Node) *rebalance.Cluster {
 		_, err := config.Store.CompareAndSet(e.ctx, fmt.Sprint("filler/", i), []byte("x"), 0)
 		require.NoError(e.t, err)
 	}
-	require.NoError(e.t, c.CreateBucket(e.ctx, rebalance.BucketConfig{Name: bucket, VBuckets: vbuckets, AnyVBuckets: true}))
+	require.NoError(e.t, c.CreateBucket(e.ctx, rebalance.BucketConfig{
+		Name: bucket, VBuckets: vbuckets, AnyVBuckets: true, NoReplicas: true,
+	}))
 	return c
 }
 

@@ -109,7 +109,7 @@ func TestFormattedConfigsAndHandlesHidePassword(t *testing.T) {
 	wrong.TLS = &tls.Config{MaxVersion: tls.VersionTLS11}
 	_, refused := rebalance.Open(ctx, wrong)
 	require.Error(t, refused)
-	require.NoError(t, cluster.CreateBucket(ctx, rebalance.BucketConfig{Name: "other", VBuckets: vbuckets}))
+	require.NoError(t, cluster.CreateBucket(ctx, rebalance.BucketConfig{Name: "other", VBuckets: vbuckets, NoReplicas: true}))
 	run, err := cluster.Rebalance(ctx, rebalance.Request{})
 	require.NoError(t, err)
 	report, err := run.Wait(ctx)

@@ -123,7 +123,7 @@ func growingCluster(t *testing.T, system *actor.ActorSystem, kind fault.Kind) *r
 	})
 	require.NoError(t, err)
 	t.Cleanup(func() { assert.NoError(t, cluster.Close(context.Background())) })
-	require.NoError(t, cluster.CreateBucket(t.Context(), rebalance.BucketConfig{Name: "orders", VBuckets: 8}))
+	require.NoError(t, cluster.CreateBucket(t.Context(), rebalance.BucketConfig{Name: "orders", VBuckets: 8, NoReplicas: true}))
 	require.NoError(t, cluster.AddNode(t.Context(), nodes[1]))
 	plan.Arm()
 	return cluster

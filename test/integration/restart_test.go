@@ -59,7 +59,9 @@ func newDisked(t *testing.T, replicas int) *persistentCluster {
 	c.cluster = cluster
 	require.NoError(t,
 		cluster.CreateBucket(t.Context(),
-			rebalance.BucketConfig{Name: "orders", VBuckets: diskedVBuckets, AnyVBuckets: true, Replicas: replicas}))
+			rebalance.BucketConfig{
+				Name: "orders", VBuckets: diskedVBuckets, AnyVBuckets: true, Replicas: replicas, NoReplicas: replicas == 0,
+			}))
 	return c
 }
 

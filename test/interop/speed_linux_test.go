@@ -104,7 +104,7 @@ func (pc *processCluster) contestant(name string, begin func(name, addr string) 
 	})
 	require.NoError(pc.t, err)
 	pc.t.Cleanup(func() { _ = cluster.Close(context.Background()) })
-	require.NoError(pc.t, cluster.CreateBucket(ctx, rebalance.BucketConfig{Name: bucketName, VBuckets: vbuckets}))
+	require.NoError(pc.t, cluster.CreateBucket(ctx, rebalance.BucketConfig{Name: bucketName, VBuckets: vbuckets, NoReplicas: true}))
 	client, err := gocb.Connect("couchbase://"+addr, gocb.ClusterOptions{
 		Username: user, Password: password, AppTelemetryConfig: gocb.AppTelemetryConfig{Disabled: true},
 	})

@@ -68,12 +68,14 @@ func TestAnExistingBucketKeepsItsKind(t *testing.T) {
 func TestCreateBucketRejectsKindThatDiffersFromEngines(t *testing.T) {
 	withoutBucket(t, 3, time.Millisecond, func(t *testing.T, c *cluster) {
 		c.createByHand("n0", "persistent")
-		err := c.manager.CreateBucket(t.Context(), rebalance.BucketConfig{Name: "b", VBuckets: 1, Kind: rebalance.Ephemeral})
+		err := c.manager.CreateBucket(t.Context(), rebalance.BucketConfig{
+			Name: "b", VBuckets: 1, Kind: rebalance.Ephemeral, NoReplicas: true,
+		})
 		require.ErrorIs(t, err, rebalance.ErrInvalidSetting)
 		require.ErrorContains(t, err, `bucket "b" is already persistent on n0`)
 
 		c.createByHand("n1", "ephemeral")
-		err = c.manager.CreateBucket(t.Context(), rebalance.BucketConfig{Name: "b", VBuckets: 1})
+		err = c.manager.CreateBucket(t.Context(), rebalance.BucketConfig{Name: "b", VBuckets: 1, NoReplicas: true})
 		require.EqualError(t, err, `the engines disagree about bucket "b": it is persistent on n0, but ephemeral on n1`)
 		assert.Empty(t, c.engines["n2"].Buckets())
 	})

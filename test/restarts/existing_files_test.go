@@ -46,12 +46,28 @@ func TestABucketCreatedOnExistingFilesKeepsTheirCollections(t *testing.T) {
 
 func TestExistingFilesKeepANumberOfVBucketsThatANewBucketCannotHave(t *testing.T) {
 	inFleet(t, 2, kvnode.Version80, func(t *testing.T, f *fleet) {
-		require.NoError(t, f.manager.CreateBucket(t.Context(), rebalance.BucketConfig{Name: "b", VBuckets: 3, AnyVBuckets: true}))
+		require.NoError(t, f.manager.CreateBucket(t.Context(), rebalance.BucketConfig{
+			Name: "b", VBuckets: 3, AnyVBuckets: true, NoReplicas: true,
+		}))
 		f.send(mcbp.OpSet, 0, "x")
 		f.startOver(func() {})
-		require.NoError(t, f.manager.CreateBucket(t.Context(), rebalance.BucketConfig{Name: "b", VBuckets: 3}))
+		require.NoError(t, f.manager.CreateBucket(t.Context(), rebalance.BucketConfig{Name: "b", VBuckets: 3, NoReplicas: true}))
 		f.send(mcbp.OpGet, 0, "x")
 	})
+}
+
+func TestExistingFilesKeepTheirNumberOfReplicas(t *testing.T) {
+	for replicas := range 2 { // the default for three nodes is 2
+		inFleet(t, 3, kvnode.Version80, func(t *testing.T, f *fleet) {
+			first := rebalance.BucketConfig{Name: "b", VBuckets: 4, Replicas: replicas, NoReplicas: replicas == 0}
+			require.NoError(t, f.manager.CreateBucket(t.Context(), first))
+			f.send(mcbp.OpSet, 0, "x")
+			f.startOver(func() {})
+			require.NoError(t, f.manager.CreateBucket(t.Context(), rebalance.BucketConfig{Name: "b", VBuckets: 4}))
+			assert.Len(t, f.chains()[0], replicas+1)
+			f.send(mcbp.OpGet, 0, "x")
+		})
+	}
 }
 
 func TestFilesOfFewerVBucketsAreRefused(t *testing.T) {
@@ -72,7 +88,7 @@ func TestFilesThatLackActivesAreRefusedUntilTheirNodeIsAdded(t *testing.T) {
 	for replicas := range 2 {
 		t.Run(fmt.Sprint(replicas, " replicas"), func(t *testing.T) {
 			inFleet(t, 2, kvnode.Version80, func(t *testing.T, f *fleet) {
-				bucket := rebalance.BucketConfig{Name: "b", VBuckets: 16, Replicas: replicas}
+				bucket := rebalance.BucketConfig{Name: "b", VBuckets: 16, Replicas: replicas, NoReplicas: replicas == 0}
 				require.NoError(t, f.manager.CreateBucket(t.Context(), bucket))
 				chains, absent := f.chains(), f.config.Nodes[1]
 				vb := uint16(slices.IndexFunc(chains, func(c vbmap.Chain) bool { return c.Active() == absent.Name }))
@@ -94,7 +110,7 @@ func TestFilesThatLackActivesAreRefusedUntilTheirNodeIsAdded(t *testing.T) {
 
 func TestTheAcceptedLossOfExistingVBucketsIsReported(t *testing.T) {
 	inFleet(t, 2, kvnode.Version80, func(t *testing.T, f *fleet) {
-		bucket := rebalance.BucketConfig{Name: "b", VBuckets: 16}
+		bucket := rebalance.BucketConfig{Name: "b", VBuckets: 16, NoReplicas: true}
 		require.NoError(t, f.manager.CreateBucket(t.Context(), bucket))
 		f.config.Nodes = f.config.Nodes[:1]
 		f.startOver(func() {})
@@ -159,8 +175,8 @@ func TestNodesOfCouchbaseServerAreRefusedBeforeAnyChange(t *testing.T) {
 				f.config.Store = store.NewMemory()
 				f.manager = clustertest.Open(t, f.config)
 				for _, err := range []error{
-					f.manager.CreateBucket(t.Context(), rebalance.BucketConfig{Name: "b", VBuckets: 1}),
-					f.manager.CreateBucket(t.Context(), rebalance.BucketConfig{Name: "new", VBuckets: 1}),
+					f.manager.CreateBucket(t.Context(), rebalance.BucketConfig{Name: "b", VBuckets: 1, NoReplicas: true}),
+					f.manager.CreateBucket(t.Context(), rebalance.BucketConfig{Name: "new", VBuckets: 1, NoReplicas: true}),
 					f.manager.Adopt(t.Context(), "b"),
 				} {
 					require.ErrorContains(t, err, "is managed by Couchbase Server")

@@ -133,7 +133,9 @@ func TestANodeIsNotListedWhileItServesOnlySomeBuckets(t *testing.T) {
 	inCluster(t, 2, func(t *testing.T, c *cluster) {
 		c.failOverAndRestart("n2")
 		require.NoError(t, c.manager.AddBack(t.Context(), "n2"))
-		require.NoError(t, c.manager.CreateBucket(t.Context(), rebalance.BucketConfig{Name: "second", VBuckets: 3, AnyVBuckets: true}))
+		require.NoError(t, c.manager.CreateBucket(t.Context(), rebalance.BucketConfig{
+			Name: "second", VBuckets: 3, AnyVBuckets: true, NoReplicas: true,
+		}))
 		c.requireListed("n0", "n1")
 		run, err := c.manager.Rebalance(t.Context(), rebalance.Request{})
 		require.NoError(t, err)

@@ -137,7 +137,7 @@ func TestNodeReceivesMissedSettingsBeforeAnyVBucketCopy(t *testing.T) {
 func TestBucketWithConflictingSettingsIsNotTakenOver(t *testing.T) {
 	withoutBucket(t, 3, time.Millisecond, func(t *testing.T, c *cluster) {
 		create := func(s rebalance.BucketSettings) error {
-			return c.manager.CreateBucket(t.Context(), rebalance.BucketConfig{Name: "b", VBuckets: 1, BucketSettings: s})
+			return c.manager.CreateBucket(t.Context(), rebalance.BucketConfig{Name: "b", VBuckets: 1, BucketSettings: s, NoReplicas: true})
 		}
 		c.createByHand("n0", "persistent;conflict_resolution_type=lww;max_ttl=60")
 		c.createByHand("n1", "persistent;conflict_resolution_type=lww")

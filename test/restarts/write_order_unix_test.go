@@ -51,7 +51,7 @@ func TestRandomHistoriesKeepTheOrderOfWrites(t *testing.T) {
 // This is why a client can't end its doubts about a write by resetting the connection.
 func TestAFrozenEngineExecutesWritesAfterTheirConnectionWasReset(t *testing.T) {
 	inFleet(t, 1, kvnode.Version80, func(t *testing.T, f *fleet) {
-		require.NoError(t, f.manager.CreateBucket(t.Context(), rebalance.BucketConfig{Name: "b", VBuckets: 1}))
+		require.NoError(t, f.manager.CreateBucket(t.Context(), rebalance.BucketConfig{Name: "b", VBuckets: 1, NoReplicas: true}))
 		writer, reader := f.connect("n0"), f.connect("n0")
 		thaw := f.freeze("n0")
 		for _, key := range []string{"first", "second", "third"} {

@@ -149,7 +149,9 @@ func newWorld(t *testing.T, seed uint64, agents bool) *world {
 	w.replicas = 1 + w.rng.IntN(min(2, w.known-1))
 	w.givesUp = w.rng.IntN(2) == 0
 	w.open()
-	require.NoError(t, w.cluster.CreateBucket(t.Context(), rebalance.BucketConfig{Name: bucket, VBuckets: vbuckets, Replicas: w.replicas}))
+	require.NoError(t, w.cluster.CreateBucket(t.Context(), rebalance.BucketConfig{
+		Name: bucket, VBuckets: vbuckets, Replicas: w.replicas, NoReplicas: w.replicas == 0,
+	}))
 	return w
 }
 

@@ -132,9 +132,9 @@ func (m *testManager) start(name string) {
 	for i := range m.members {
 		nodes = append(nodes, m.node(i))
 	}
-	buckets := []object{{"name": "orders", "vbuckets": 128}}
+	buckets := []object{{"name": "orders", "vbuckets": 128, "replicas": 1}}
 	for i := 1; i < m.buckets; i++ {
-		buckets = append(buckets, object{"name": fmt.Sprint("shard", i), "vbuckets": 32})
+		buckets = append(buckets, object{"name": fmt.Sprint("shard", i), "vbuckets": 32, "replicas": 1})
 	}
 	text, err := json.Marshal(object{ // JSON is YAML too
 		"name": name, "nodes": nodes, "store": "store.db",

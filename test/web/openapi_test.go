@@ -152,7 +152,7 @@ func TestRealResponsesMatchOpenAPISpec(t *testing.T) {
 	poll()
 	ok(api.EndMaintenance(ctx))
 
-	ok(api.CreateBucket(ctx, client.Bucket{Name: "carts", VBuckets: 8}))
+	ok(api.CreateBucket(ctx, client.Bucket{Name: "carts", VBuckets: 8, Replicas: new(1)}))
 	ok(api.CheckBucketEdit(ctx, "carts", cluster.BucketEdit{Replicas: new(3)}))
 	ok(api.EditBucket(ctx, "carts", cluster.BucketEdit{Replicas: new(2), Compaction: &cluster.BucketCompaction{Threshold: 50}}))
 	ok(api.CreateCollection(ctx, "carts", cluster.Collection{Name: "_default.open"}))

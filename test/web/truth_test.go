@@ -45,7 +45,7 @@ func (p *tab) setHidden(hidden bool) {
 
 func TestExplanationFollowsTheSelectionAndTheState(t *testing.T) {
 	m := newTestManager(t, "shop")
-	_, err := m.api.CreateBucket(t.Context(), client.Bucket{Name: "carts", VBuckets: 8})
+	_, err := m.api.CreateBucket(t.Context(), client.Bucket{Name: "carts", VBuckets: 8, Replicas: new(1)})
 	require.NoError(t, err)
 	p := open(t, "http://"+m.addr+"/#token="+readerToken)
 	p.shows("#verdict", "2 buckets")

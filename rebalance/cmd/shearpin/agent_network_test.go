@@ -87,7 +87,8 @@ func TestWithAgentsDataCrossesTheNetworkOnce(t *testing.T) {
 	require.NoError(t, err)
 	commands := manager.Client()
 	defer commands.Close()
-	require.NoError(t, commands.Do(t.Context(), http.MethodPost, client.Prefix+"/buckets", client.Bucket{Name: "orders", VBuckets: 8}, nil))
+	require.NoError(t, commands.Do(t.Context(), http.MethodPost, client.Prefix+"/buckets",
+		client.Bucket{Name: "orders", VBuckets: 8, Replicas: new(1)}, nil))
 
 	writer := kvclient.New(kvclient.Options{
 		Bucket: "orders", Credentials: login, Seeds: []string{nodes[0].Addr},

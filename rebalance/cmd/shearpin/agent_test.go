@@ -53,7 +53,7 @@ func TestAgentSocketIsAccessibleOnlyToItsOwner(t *testing.T) {
 		Management: rebalance.Management{Disabled: true},
 	})
 	require.NoError(t, err)
-	require.NoError(t, cluster.CreateBucket(t.Context(), rebalance.BucketConfig{Name: "orders", VBuckets: 4}))
+	require.NoError(t, cluster.CreateBucket(t.Context(), rebalance.BucketConfig{Name: "orders", VBuckets: 4, NoReplicas: true}))
 	require.NoError(t, cluster.Close(t.Context()))
 	end(agent)
 	assert.NoFileExists(t, endpoint)

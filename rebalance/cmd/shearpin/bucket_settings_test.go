@@ -230,10 +230,11 @@ func throughJSON[T any](t *testing.T, sent T) (received T) {
 
 func TestNoTypeDropsABucketSetting(t *testing.T) {
 	var all rebalance.BucketConfig // every field is set, whether or not the table knows it
+	noSettings := []string{"Name", "AnyVBuckets", "AllowLoss", "NoReplicas"}
 	for i, field := range reflect.VisibleFields(reflect.TypeOf(all)) {
 		if value := reflect.ValueOf(&all).Elem().FieldByIndex(field.Index); value.CanInt() {
 			value.SetInt(int64(i))
-		} else if !field.Anonymous && !slices.Contains([]string{"Name", "AnyVBuckets", "AllowLoss"}, field.Name) { // no settings
+		} else if !field.Anonymous && !slices.Contains(noSettings, field.Name) {
 			value.SetString(field.Name)
 		}
 	}

@@ -96,13 +96,14 @@ func (c *bucketsCreateCommand) validate() error {
 func (c *bucketsCreateCommand) run(s streams) int {
 	bucket, done := settings.Merge(client.Bucket{Name: c.Name, AllowLoss: c.AllowLoss}, c), "created "+c.Name
 	return call(&c.managerFlags, s, func(api *client.Client, ctx context.Context) (client.NewBucket, error) {
+		bucket.Replicas = cmp.Or(c.Replicas, new(1))
 		if c.Replicas == nil && bucket.Kind != rebalance.Ephemeral {
 			members, err := api.Nodes(ctx) // failed-over nodes count, because they may only be rebooting
 			if err != nil {
 				return client.NewBucket{}, err
 			}
 			if hasRoomForSafeReplicas(len(members)) {
-				bucket.Replicas, done = new(safeReplicas), done+", which "+safeReplicasCost
+				bucket.Replicas, done = new(settings.SafeReplicas), done+", which "+safeReplicasCost
 			}
 		}
 		made, refusal := api.CreateBucket(ctx, bucket)

@@ -6,6 +6,7 @@ import (
 	"fmt"
 
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/layout"
+	"github.com/shearpin/shearpin/rebalance/internal/settings"
 )
 
 // hostFlags make init write the files of a whole cluster.
@@ -53,7 +54,7 @@ func (c *initCommand) runOnHosts(s streams) int {
 		cluster, err := c.readOrNew()
 		hasChosenReplicas = err == nil && len(cluster.Hosts) == 0 && c.Replicas == nil && hasRoomForSafeReplicas(len(c.change.hosts))
 		if hasChosenReplicas {
-			cluster.BucketSettings.Replicas = new(safeReplicas)
+			cluster.BucketSettings.Replicas = new(settings.SafeReplicas)
 		}
 		return cluster, err
 	}, s)

@@ -17,6 +17,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/console"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/serve"
 	"github.com/shearpin/shearpin/rebalance/internal/advice"
+	"github.com/shearpin/shearpin/rebalance/store"
 )
 
 // probeTimeout is the timeout for asking a running manager which cluster it manages.
@@ -67,11 +68,13 @@ func (c *rebalanceCommand) standalone(s streams) int {
 		return c.status(err, s)
 	}
 	level := max(file.Log.Level.Slog(), slog.LevelWarn) // progress is shown on the screen, not logged
-	cluster, closeAll, err := serve.Open(context.Background(), file, logOf(file.Log, level, s.err))
+	var state store.Store
+	cluster, closeAll, err := serve.Open(context.Background(), file, logOf(file.Log, level, s.err),
+		func(options *rebalance.Config) { state = options.Store })
 	if err != nil {
 		return c.status(err, s)
 	}
-	status, replicated := c.rebalanceOn(cluster, file, s), cluster.ResumesRebalances()
+	status, replicated := c.rebalanceOn(cluster, state, file, s), cluster.ResumesRebalances()
 	ctx, cancel := context.WithTimeout(context.Background(), shutdownTimeout)
 	defer cancel()
 	if err := closeAll(ctx); err != nil && status == exitComplete {
@@ -85,11 +88,11 @@ func (c *rebalanceCommand) standalone(s streams) int {
 	return status
 }
 
-func (c *rebalanceCommand) rebalanceOn(cluster *rebalance.Cluster, file *config.Config, s streams) int {
+func (c *rebalanceCommand) rebalanceOn(cluster *rebalance.Cluster, state store.Store, file *config.Config, s streams) int {
 	ctx, cancel := context.WithTimeout(context.Background(), shutdownTimeout)
 	defer cancel()
 	ctx = rebalance.WithOrigin(ctx, rebalance.Origin{Who: fmt.Sprintf("uid %d", os.Getuid()), Reason: c.Reason})
-	if err := serve.CheckBucketsExist(ctx, cluster, file, c.request()); err != nil {
+	if err := serve.CheckBucketsExist(ctx, cluster, state, file, c.request()); err != nil {
 		return c.status(err, s)
 	}
 	run, err := serve.Begin(ctx, cluster, c.request())

@@ -333,7 +333,7 @@ func TestCollectionsAreRestoredToANodeThatTheManagerCannotReach(t *testing.T) {
 		w.setLayout("orders", 1, layout{"shop": 8, "shop.a": 8})
 		w.set("orders", 8, "k", 0)
 		w.create(backup.Schedule{})
-		require.NoError(w, w.cluster.CreateBucket(w.Context(), rebalance.BucketConfig{Name: "single", VBuckets: 4}))
+		require.NoError(w, w.cluster.CreateBucket(w.Context(), rebalance.BucketConfig{Name: "single", VBuckets: 4, NoReplicas: true}))
 		w.network.Forbid("manager", addrOf("n1"), true)
 		w.network.Lose("manager", addrOf("n1"))
 		w.restore(backup.Source{}, "single", backup.Policy{})

@@ -16,7 +16,9 @@ import (
 // Real engines may purge at any age: see TestADurableDeleteDuringABackfillIsPurgedEarly.
 
 func (w *world) createEphemeral() backup.Access {
-	require.NoError(w, w.cluster.CreateBucket(w.Context(), rebalance.BucketConfig{Name: "e", VBuckets: 1, Kind: rebalance.Ephemeral}))
+	require.NoError(w, w.cluster.CreateBucket(w.Context(), rebalance.BucketConfig{
+		Name: "e", VBuckets: 1, Kind: rebalance.Ephemeral, NoReplicas: true,
+	}))
 	actortest.Elapse(time.Minute)
 	return w.access("e")
 }

@@ -268,7 +268,9 @@ func TestSeedNodeOfAnotherClusterIsNeitherBackedUpNorOverwritten(t *testing.T) {
 		})
 		require.NoError(w, err)
 		defer func() { require.NoError(w, other.Close(w.Context())) }()
-		require.NoError(w, other.CreateBucket(w.Context(), rebalance.BucketConfig{Name: "orders", VBuckets: 6, AnyVBuckets: true}))
+		require.NoError(w, other.CreateBucket(w.Context(), rebalance.BucketConfig{
+			Name: "orders", VBuckets: 6, AnyVBuckets: true, NoReplicas: true,
+		}))
 
 		mixed := w.access("orders")
 		mixed.Nodes.Seeds = []string{addrOf("stranger"), addrOf("n0")}

@@ -78,12 +78,6 @@ func (a *Admin) createEverywhere(ctx context.Context, config cluster.BucketConfi
 	}
 	active := a.Members.Active()
 	names := settings.NamesOf(active)
-	first, err := vbmap.Generate(vbmap.Params{
-		VBuckets: config.VBuckets, Replicas: config.Replicas, Nodes: planner.Places(active), Seed: a.Seed,
-	})
-	if err != nil {
-		return err
-	}
 	if config.Directory, err = a.Creator.NewDirectory(ctx, config); err != nil {
 		return err
 	}
@@ -102,7 +96,7 @@ func (a *Admin) createEverywhere(ctx context.Context, config cluster.BucketConfi
 	if err != nil {
 		return err
 	}
-	used, err := a.Creator.ExistingData(ctx, names, config)
+	used, replicas, err := a.Creator.ExistingData(ctx, names, config)
 	if err != nil {
 		return err
 	}
@@ -111,7 +105,9 @@ func (a *Admin) createEverywhere(ctx context.Context, config cluster.BucketConfi
 	if len(used) == 0 && !config.AnyVBuckets && !settings.IsUsualVBuckets(config.VBuckets) {
 		return settings.WrongBucketSize(config)
 	}
-	config.AnyVBuckets, config.AllowLoss = false, false // they aren't settings of the bucket
+	// Files that may lack some vbuckets may lack all replicas too, so they don't tell their number.
+	isChosen, filesTell := settings.ChoosesReplicas(config), len(used) > 0 && !config.AllowLoss
+	config.AnyVBuckets, config.AllowLoss, config.NoReplicas = false, false, false // they aren't settings of the bucket
 	asked := config
 	if config, err = a.Creator.KeepSettings(ctx, lists.Exclude(names, made...), asked); err != nil {
 		return err
@@ -131,6 +127,19 @@ func (a *Admin) createEverywhere(ctx context.Context, config cluster.BucketConfi
 		if _, err := a.Creator.KeepSettings(ctx, names, config); err != nil {
 			return err
 		}
+	}
+	switch {
+	case isChosen:
+	case filesTell:
+		config.Replicas = replicas
+	default:
+		config.Replicas = settings.DefaultReplicas(config.Kind, len(a.Members.All()))
+	}
+	first, err := vbmap.Generate(vbmap.Params{
+		VBuckets: config.VBuckets, Replicas: config.Replicas, Nodes: planner.Places(active), Seed: a.Seed,
+	})
+	if err != nil {
+		return err
 	}
 	if err := a.checkServers(ctx, names); err != nil { // another operation may have begun while the nodes created the bucket
 		return err

@@ -51,6 +51,10 @@ type standaloneBuckets struct {
 	separate atomic.Pointer[map[string]*cluster.SeparateBucketsError]
 }
 
+// takenOverReplicas is the number of replicas of a bucket that is taken over, unless the user
+// chooses another.
+const takenOverReplicas = 1
+
 // takeAll tries to add to the cluster each non-empty bucket that a member has been serving without
 // a manager, unless the cluster already has a bucket of that name.
 func (b *standaloneBuckets) takeAll(ctx context.Context) {
@@ -58,7 +62,7 @@ func (b *standaloneBuckets) takeAll(ctx context.Context) {
 	defer func() { b.separate.Store(&separate) }()
 	for _, bucket := range b.Engines.StandaloneBuckets(settings.NamesOf(b.Members.Active())...) {
 		b.mu.Lock()
-		_, err := b.take(ctx, cluster.BucketConfig{Name: bucket, Replicas: 1}, true)
+		_, err := b.take(ctx, cluster.BucketConfig{Name: bucket, Replicas: takenOverReplicas}, true)
 		if err == nil {
 			err = b.checkOutsiders(ctx, bucket)
 		}
@@ -236,6 +240,9 @@ func (b *standaloneBuckets) Check(ctx context.Context, node cluster.Node) error 
 // The janitor may have adopted the bucket before the request arrived, in which case only the
 // settings are applied. If the cluster has any other bucket of that name, the request fails.
 func (b *standaloneBuckets) TakeOrConfigure(ctx context.Context, config cluster.BucketConfig) (taken bool, err error) {
+	if !settings.ChoosesReplicas(config) {
+		config.Replicas = takenOverReplicas
+	}
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	switch _, err := b.Buckets.Get(ctx, config.Name); {

@@ -111,6 +111,13 @@ func (c *Configs) Stored(ctx context.Context, bucket string) (config StoredConfi
 	return config, nil
 }
 
+// StoredBucket is [Configs.Stored] for a caller that only has the store. If the last bucket of that
+// name has been deleted, the result's field Deleted is set, although the error is
+// store.ErrNotFound.
+func StoredBucket(ctx context.Context, s store.Store, bucket string) (StoredConfig, error) {
+	return (&Configs{store: s}).Stored(ctx, bucket)
+}
+
 // markDeleted records that a bucket has been deleted, unless the settings are those of a later one.
 func (c *Configs) markDeleted(ctx context.Context, bucket, uuid string) error {
 	return catalog.IgnoreNotFound(c.Change(ctx, bucket, func(config *StoredConfig) {

@@ -116,7 +116,7 @@ func CheckBucket(b cluster.BucketConfig) (cluster.BucketConfig, error) {
 	if wrong := WrongBucketKeys(b.Kind, b); len(wrong) > 0 {
 		return b, wrong[0].in(b)
 	}
-	return Merge(b, b), nil // in the usual spelling
+	return Merge(b, b), checkNoReplicas(b) // in the usual spelling
 }
 
 // WithDefaults fills in all settings that aren't given.

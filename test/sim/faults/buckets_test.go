@@ -83,6 +83,7 @@ func (w *world) declareBuckets() {
 func (w *world) createBuckets() {
 	for i, b := range w.buckets {
 		b.AnyVBuckets = true
+		b.NoReplicas = b.Replicas == 0
 		require.NoError(w.t, w.manager.CreateBucket(w.t.Context(), b.BucketConfig))
 		if b.full > 0 {
 			w.fill(&w.buckets[i])

@@ -188,7 +188,7 @@ func TestADownloadThatHangsIsLeftRunningAndCounted(t *testing.T) {
 		assert.Len(w.t, w.running(target), 1, "it is not released, and no second one was started")
 
 		require.NoError(w.t, w.manager.CreateBucket(w.t.Context(), rebalance.BucketConfig{
-			Name: "more", VBuckets: 4, Eviction: rebalance.FullEviction, Copy: rebalance.CopyFiles,
+			Name: "more", VBuckets: 4, Eviction: rebalance.FullEviction, Copy: rebalance.CopyFiles, NoReplicas: true,
 		}))
 		_, err = w.manager.EditBucket(w.t.Context(), "more", rebalance.BucketEdit{Replicas: new(2)})
 		require.NoError(w.t, err)
@@ -272,7 +272,9 @@ func TestADeletedBucketLeavesNoSnapshot(t *testing.T) {
 	t.Parallel()
 	withFiles(t, true, func(w *world) {
 		require.NoError(w.t,
-			w.manager.CreateBucket(w.t.Context(), rebalance.BucketConfig{Name: "more", VBuckets: 1, Eviction: rebalance.FullEviction}))
+			w.manager.CreateBucket(w.t.Context(), rebalance.BucketConfig{
+				Name: "more", VBuckets: 1, Eviction: rebalance.FullEviction, NoReplicas: true,
+			}))
 		client, err := kv.Connect(w.t.Context(), w.endpoint(w.activeOf(vbucket{"more", 0})), "more")
 		require.NoError(w.t, err)
 		defer client.Close()

@@ -37,6 +37,7 @@ func (w *cacheWorld) recreate(config rebalance.BucketConfig) {
 	config.Name = "cache"
 	config.VBuckets = len(w.written)
 	config.QuotaBytes = int64(w.quota)
+	config.NoReplicas = config.Replicas == 0
 	require.NoError(w.t, w.manager.CreateBucket(w.t.Context(), config))
 }
 

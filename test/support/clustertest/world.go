@@ -91,7 +91,7 @@ func NewWith(t *testing.T, nodes, members int, bucket rebalance.BucketConfig, tu
 		option(&config)
 	}
 	w.Cluster = Open(t, config)
-	bucket.AnyVBuckets = true
+	bucket.AnyVBuckets, bucket.NoReplicas = true, bucket.Replicas == 0
 	require.NoError(t, w.Cluster.CreateBucket(ctx, bucket))
 	return w
 }

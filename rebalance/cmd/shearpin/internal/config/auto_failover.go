@@ -92,7 +92,7 @@ func (c *Config) AutoFailoverWarnings() (warnings Errors) {
 		Shared: c.Etcd != nil, Replicas: map[string]int{}, Frozen: c.Limits.Frozen.Of(),
 	}
 	for _, b := range c.Buckets {
-		shape.Replicas[b.Name] = *cmp.Or(b.Replicas, new(DefaultReplicas))
+		shape.Replicas[b.Name] = *cmp.Or(b.Replicas, new(settings.DefaultReplicas(b.Kind, len(c.Nodes))))
 	}
 	for _, w := range settings.AutoFailoverWarnings(c.AutoFailover.Settings(), shape) {
 		warnings = append(warnings, c.validationError("auto_failover."+w.Key, w.Text))

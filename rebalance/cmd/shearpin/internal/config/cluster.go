@@ -129,7 +129,7 @@ func (c *Config) limits() rebalance.Limits {
 func (c *Config) BucketConfigs() []rebalance.BucketConfig {
 	buckets := make([]rebalance.BucketConfig, len(c.Buckets))
 	for i, b := range c.Buckets {
-		buckets[i] = settings.Merge(rebalance.BucketConfig{Name: b.Name, Replicas: DefaultReplicas}, b)
+		buckets[i] = settings.NewBucket(b.Name, b.Replicas, b)
 	}
 	return buckets
 }

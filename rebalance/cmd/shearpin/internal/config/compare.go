@@ -92,7 +92,7 @@ func (c *comparison) bucket(field string, bucket Bucket, buckets []rebalance.Buc
 	i := slices.IndexFunc(buckets, func(b rebalance.BucketStatus) bool { return b.Name == bucket.Name })
 	if i < 0 {
 		c.add(field, bucket.Name, bucket.Name, "",
-			"is in the configuration, but does not exist: remove it there, or the next start creates it")
+			"is in the configuration, but does not exist: remove it there, or create it again")
 		return
 	}
 	for _, s := range settings.Table(buckets[i].Kind) {

@@ -101,13 +101,12 @@ type PeerTLS struct {
 	Key         string `yaml:"key"`
 }
 
-// Bucket is a bucket that the manager creates if it does not exist.
+// Bucket is a bucket that the manager creates, unless it exists or has been deleted.
 type Bucket struct {
 	Name     string `yaml:"name"`
 	VBuckets int    `yaml:"vbuckets"`
-	// Replicas is nil if the file omits the key. In that case a new bucket is created with
-	// [DefaultReplicas], and an existing bucket is accepted with whatever number of replicas it
-	// has.
+	// Replicas is nil if the file omits the key. In that case a new bucket gets the default number,
+	// and an existing bucket is accepted with whatever number of replicas it has.
 	Replicas  *int   `yaml:"replicas"`
 	Quota     Bytes  `yaml:"quota"`
 	Directory string `yaml:"directory"`
@@ -123,9 +122,6 @@ type Bucket struct {
 	TombstoneAge       rebalance.Lifetime `yaml:"tombstone_age"`
 	ConflictResolution string             `yaml:"conflict_resolution"`
 }
-
-// DefaultReplicas is how many replicas a new bucket has by default.
-const DefaultReplicas = 1
 
 // Retry says whether failed rebalances are retried automatically.
 type Retry struct {

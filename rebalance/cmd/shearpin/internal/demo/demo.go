@@ -141,6 +141,7 @@ func (d *Demo) run(ctx context.Context, seen *observations) error {
 	if err := d.deployment.createBucket(ctx, rebalance.BucketConfig{
 		AnyVBuckets: true, // only the demo's own client uses the bucket
 		Name:        bucket, VBuckets: d.opts.VBuckets, Replicas: d.opts.Replicas, QuotaBytes: d.opts.quota(),
+		NoReplicas: d.opts.Replicas == 0,
 	}); err != nil {
 		return err
 	}

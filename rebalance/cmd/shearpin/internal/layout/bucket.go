@@ -16,6 +16,7 @@ type BucketSettings struct {
 
 const (
 	defaultVBuckets = 1024
+	defaultReplicas = 1
 	defaultQuota    = 256 << 20
 )
 
@@ -25,7 +26,7 @@ func settingsOf(b config.Bucket, nodes int) (settings BucketSettings) {
 	if b.VBuckets != 0 && b.VBuckets != defaultVBuckets {
 		settings.VBuckets = &b.VBuckets
 	}
-	if b.Replicas != nil && *b.Replicas != min(config.DefaultReplicas, nodes-1) {
+	if b.Replicas != nil && *b.Replicas != min(defaultReplicas, nodes-1) {
 		settings.Replicas = b.Replicas
 	}
 	if b.Quota != defaultQuota {
@@ -40,5 +41,5 @@ func (b BucketSettings) YAML(nodes int) string {
     replicas: %d # 0 to 3; each needs another node
     quota: %v # memory on each node`,
 		*cmp.Or(b.VBuckets, new(defaultVBuckets)), *cmp.Or(b.Replicas,
-			new(min(config.DefaultReplicas, nodes-1))), config.Bytes(cmp.Or(b.Quota, defaultQuota)))
+			new(min(defaultReplicas, nodes-1))), config.Bytes(cmp.Or(b.Quota, defaultQuota)))
 }

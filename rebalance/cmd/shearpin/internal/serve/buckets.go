@@ -15,6 +15,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/config"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/web"
+	"github.com/shearpin/shearpin/rebalance/internal/nodes"
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
@@ -29,18 +30,20 @@ func (m *Manager) createBucket(ctx context.Context, _ *http.Request, b client.Bu
 	if err := checkQuota(b.QuotaBytes); err != nil {
 		return client.NewBucket{}, err
 	}
-	if b.Replicas == nil {
-		b.Replicas = new(config.DefaultReplicas)
-	}
-	wanted := rebalance.BucketConfig{Name: b.Name, AnyVBuckets: b.AnyVBuckets, AllowLoss: b.AllowLoss}
-	err := m.cluster.CreateBucket(ctx, settings.Merge(wanted, b))
+	wanted := settings.NewBucket(b.Name, b.Replicas, b)
+	wanted.AnyVBuckets, wanted.AllowLoss = b.AnyVBuckets, b.AllowLoss
+	err := m.cluster.CreateBucket(ctx, wanted)
 	if errors.Is(err, store.ErrConflict) {
 		err = &client.Problem{Code: client.CodeExists, Text: fmt.Sprintf("bucket %q exists", b.Name), Field: "name", Value: b.Name}
 	}
 	if err != nil {
 		return client.NewBucket{}, err
 	}
-	limits, _ := m.cluster.BucketLimits(ctx, b.Name) // ignore errors: the bucket has been created
+	// Ignore errors from here on: the bucket has been created.
+	if stored, err := nodes.StoredBucket(ctx, m.store, b.Name); err == nil {
+		b.Replicas = &stored.Replicas
+	}
+	limits, _ := m.cluster.BucketLimits(ctx, b.Name)
 	return client.NewBucket{Bucket: b, Limits: limits}, nil
 }
 
@@ -144,7 +147,7 @@ func (m *Manager) janitor(ctx context.Context, _ *http.Request) (client.Janitor,
 		addProblems(out.Problems, out.Held, b.Name, b.Errs, b.Held)
 	}
 	status, err := m.cluster.Status(ctx)
-	for _, b := range m.missingBuckets(m.configuration.current(), status.Buckets) {
+	for _, b := range m.missingBuckets(ctx, m.configuration.current(), status.Buckets) {
 		out.Problems[b.Name] = []string{b.String()}
 	}
 	return out, err

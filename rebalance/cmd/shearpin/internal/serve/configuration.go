@@ -62,11 +62,11 @@ func (m *Manager) status(ctx context.Context, _ *http.Request) (client.Status, e
 	status, err := m.cluster.Status(ctx)
 	file, configuration := m.configuration.snapshot()
 	configuration.Differences = file.Compare(status.Members, status.Buckets)
-	configuration.Missing = m.missingBuckets(file, status.Buckets)
+	configuration.Missing = m.missingBuckets(ctx, file, status.Buckets)
 	m.addExpiring(&configuration)
-	if m.isCreating() {
-		configuration.Differences = slices.DeleteFunc(configuration.Differences, missingBucket)
-	}
+	configuration.Differences = slices.DeleteFunc(configuration.Differences, func(d client.Difference) bool {
+		return missingBucket(d) && slices.ContainsFunc(configuration.Missing, func(b client.MissingBucket) bool { return b.Name == d.Name })
+	})
 	return client.Status{Status: status, Configuration: configuration, Managers: m.managers.Load().withAge(), Release: release.Name}, err
 }
 
@@ -155,7 +155,8 @@ func (m *Manager) apply(ctx context.Context, before, file *config.Config) (errs 
 	}
 	note(err)
 	if m.config.Etcd == nil {
-		m.startCreating(m.newBuckets(before, file)) //nolint:contextcheck // the work outlasts this call
+		note(m.noteRelisted(ctx, before, file))
+		m.startCreating(file.BucketConfigs()) //nolint:contextcheck // the work outlasts this call
 	}
 	return errs
 }
@@ -172,14 +173,22 @@ func (m *Manager) hasNodesOf(ctx context.Context, file *config.Config) bool {
 		})
 }
 
-// newBuckets returns the buckets to create after the configuration file has been reloaded. Normally
-// these are just the newly listed ones, so that a deleted bucket doesn't come back. If the earlier
-// buckets are still being created, it returns all listed buckets, so that none is missed.
-func (m *Manager) newBuckets(before, file *config.Config) []rebalance.BucketConfig {
-	creating := m.isCreating()
-	return slices.DeleteFunc(file.BucketConfigs(), func(b rebalance.BucketConfig) bool {
-		return !creating && slices.ContainsFunc(before.Buckets, func(had config.Bucket) bool { return had.Name == b.Name })
-	})
+// noteRelisted lets the manager create the buckets that a reload has found newly listed, even if
+// earlier buckets with their names have been deleted.
+func (m *Manager) noteRelisted(ctx context.Context, before, file *config.Config) error {
+	for _, b := range file.Buckets {
+		if slices.ContainsFunc(before.Buckets, func(had config.Bucket) bool { return had.Name == b.Name }) {
+			continue
+		}
+		deleted, err := deletedUUID(ctx, m.store, b.Name)
+		if err != nil {
+			return err
+		}
+		if deleted != "" {
+			m.relisted.Store(b.Name, deleted)
+		}
+	}
+	return nil
 }
 
 // missingBucket reports whether a difference is a bucket that does not exist.
@@ -188,7 +197,7 @@ func missingBucket(d client.Difference) bool {
 }
 
 // logDifferences logs how the cluster differs from the configuration. It skips missing buckets,
-// because those are being created.
+// because those are being created, or have been deleted on purpose.
 func (m *Manager) logDifferences(ctx context.Context) {
 	if m.config.Etcd != nil {
 		return // with etcd, no differences are reported

@@ -13,6 +13,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/client"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/config"
 	"github.com/shearpin/shearpin/rebalance/internal/advice"
+	"github.com/shearpin/shearpin/rebalance/internal/catalog"
+	"github.com/shearpin/shearpin/rebalance/internal/nodes"
 	"github.com/shearpin/shearpin/rebalance/internal/util/timing"
 	"github.com/shearpin/shearpin/rebalance/store"
 )
@@ -20,6 +22,8 @@ import (
 // This file creates the configured buckets, and reports those that do not exist yet. A cluster
 // whose buckets haven't been created has nothing to rebalance, and so looks balanced. Callers must
 // therefore be told that the buckets are missing.
+//
+// Each bucket is only created once. If it is deleted, it stays deleted although the file lists it.
 
 // pendingBucket names the configured bucket that the manager is trying to create, and holds the
 // error of the last attempt.
@@ -29,11 +33,14 @@ type pendingBucket struct {
 }
 
 // missingBuckets returns the configured buckets that the manager has yet to create.
-func (m *Manager) missingBuckets(file *config.Config, buckets []rebalance.BucketStatus) []client.MissingBucket {
+func (m *Manager) missingBuckets(ctx context.Context, file *config.Config, buckets []rebalance.BucketStatus) []client.MissingBucket {
 	if !m.isCreating() || m.seeded {
 		return nil
 	}
-	missing := missingOf(file, buckets, "")
+	missing := slices.DeleteFunc(missingOf(file, buckets, ""), func(b client.MissingBucket) bool {
+		stays, _ := m.staysDeleted(ctx, b.Name) // if the store can't tell, the bucket counts as missing
+		return stays
+	})
 	now := m.creating.Load()
 	for i := range missing {
 		switch {
@@ -45,6 +52,21 @@ func (m *Manager) missingBuckets(file *config.Config, buckets []rebalance.Bucket
 		}
 	}
 	return missing
+}
+
+// staysDeleted reports whether a configured bucket has been deleted, and no reload has found it
+// newly listed since.
+func (m *Manager) staysDeleted(ctx context.Context, bucket string) (bool, error) {
+	deleted, err := deletedUUID(ctx, m.store, bucket)
+	relisted, _ := m.relisted.Load(bucket)
+	return deleted != "" && deleted != relisted, err
+}
+
+// deletedUUID returns the UUID of the last bucket with a name if that has been deleted, and
+// otherwise "".
+func deletedUUID(ctx context.Context, s store.Store, bucket string) (string, error) {
+	stored, err := nodes.StoredBucket(ctx, s, bucket)
+	return stored.Deleted, catalog.IgnoreNotFound(err)
 }
 
 // whyNotCreated explains why creating a bucket failed with err, and names the node to blame. If any
@@ -95,16 +117,22 @@ func (m *Manager) checkBucketsExist(ctx context.Context, in client.RebalanceRequ
 	if err != nil {
 		return err
 	}
-	return refuseMissing(in, status.Buckets, m.missingBuckets(m.configuration.current(), status.Buckets))
+	return refuseMissing(in, status.Buckets, m.missingBuckets(ctx, m.configuration.current(), status.Buckets))
 }
 
 // CheckBucketsExist is [Manager.checkBucketsExist] for a cluster without a running manager.
-func CheckBucketsExist(ctx context.Context, cluster *rebalance.Cluster, file *config.Config, in client.RebalanceRequest) error {
+func CheckBucketsExist(
+	ctx context.Context, cluster *rebalance.Cluster, s store.Store, file *config.Config, in client.RebalanceRequest,
+) error {
 	status, err := cluster.Status(ctx)
 	if err != nil {
 		return err
 	}
-	return refuseMissing(in, status.Buckets, missingOf(file, status.Buckets, "a running manager creates it: "+advice.NoManager().Command))
+	missing := missingOf(file, status.Buckets, "a running manager creates it: "+advice.NoManager().Command)
+	return refuseMissing(in, status.Buckets, slices.DeleteFunc(missing, func(b client.MissingBucket) bool {
+		deleted, _ := deletedUUID(ctx, s, b.Name) // if the store can't tell, the bucket counts as missing
+		return deleted != ""
+	}))
 }
 
 func refuseMissing(in client.RebalanceRequest, buckets []rebalance.BucketStatus, missing []client.MissingBucket) error {
@@ -133,22 +161,35 @@ const (
 // window is open.
 var errMaintenance = errors.New("there is a maintenance")
 
-// createConfigured creates a configured bucket. It creates nothing during a maintenance window, or
-// if the bucket's quota is invalid. In those cases it returns an error, unless the bucket already
-// exists.
+// createConfigured creates a configured bucket, unless it has been deleted. It creates nothing
+// during a maintenance window, or if the bucket's quota is invalid. In those cases it returns an
+// error, unless the bucket already exists.
 func (m *Manager) createConfigured(ctx context.Context, bucket rebalance.BucketConfig) error {
+	// Look for the bucket first, because a deletion is recorded before the bucket disappears.
+	_, err := m.cluster.Map(ctx, bucket.Name)
+	exists := err == nil
+	if catalog.IgnoreNotFound(err) != nil {
+		return err
+	}
+	if stays, err := m.staysDeleted(ctx, bucket.Name); stays || err != nil {
+		return err
+	}
 	obstacle := checkQuota(bucket.QuotaBytes)
 	if m.cluster.Maintenance() != nil {
 		obstacle = errMaintenance
 	}
-	if obstacle == nil {
-		return m.cluster.CreateBucket(ctx, bucket)
+	if exists {
+		// Only a bucket that was taken over from a standalone node still needs its settings. For
+		// any other, the request could wait behind a deletion, and then create the bucket again.
+		stored, err := nodes.StoredBucket(ctx, m.store, bucket.Name)
+		if !stored.TakenOver || obstacle != nil {
+			return catalog.IgnoreNotFound(err)
+		}
 	}
-	_, err := m.cluster.Map(ctx, bucket.Name)
-	if errors.Is(err, store.ErrNotFound) {
+	if obstacle != nil {
 		return obstacle
 	}
-	return err
+	return m.cluster.CreateBucket(ctx, bucket)
 }
 
 // startCreating starts creating missing buckets in the background. It cancels the work of an

@@ -50,6 +50,9 @@ type Manager struct {
 	// seeded means that an earlier leader has populated the store in etcd, so the configuration's
 	// nodes and buckets are ignored.
 	seeded bool
+	// relisted maps the name of a deleted bucket to its UUID, if a reload has since found the name
+	// newly listed in the configuration.
+	relisted sync.Map
 	// managers is the latest survey of the standbys and etcd. It is nil unless this manager is the
 	// leader and its store is in etcd.
 	managers atomic.Pointer[surveyResult]
