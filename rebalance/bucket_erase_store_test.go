@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/shearpin/shearpin/rebalance/store"
+	"github.com/shearpin/shearpin/test/long"
 )
 
 // onceFailingStore fails the write that brings its countdown to zero.
@@ -34,6 +35,7 @@ func (s *onceFailingStore) Delete(ctx context.Context, key string, expected uint
 
 // Once an erasure is stored, the same manager completes it, although nobody repeats the request.
 func TestAnErasureInWhichAnyWriteToTheStoreFails(t *testing.T) {
+	long.Only(t)
 	eachErasure(t, func(t *testing.T, deletes bool) {
 		for at, reached := int64(1), true; reached && !t.Failed(); at++ {
 			inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {

@@ -11,6 +11,7 @@ import (
 	"github.com/shearpin/shearpin/actors/actortest"
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance"
+	"github.com/shearpin/shearpin/test/long"
 	"github.com/shearpin/shearpin/test/support/clustertest"
 )
 
@@ -145,6 +146,7 @@ func TestADeadNodeIsFailedOverOnceItsVersionIsDeleted(t *testing.T) {
 
 // A conflict also keeps the manager from sharing the collections that have no part in it.
 func TestAFailoverDropsNothingThatAConflictHasHeldUp(t *testing.T) {
+	long.Only(t)
 	for _, id := range []uint32{0x20, 0x21} {
 		t.Run(fmt.Sprintf("%x", id), func(t *testing.T) {
 			withThreeServers(t, func(t *testing.T, h *history) {
@@ -171,6 +173,7 @@ func TestANodeWithoutCollectionsOfItsOwnIsFailedOverInAConflict(t *testing.T) {
 
 // A failover that precedes the discovery leaves nodes with copies of both versions.
 func TestResolvingAConflictKeepsTheChosenVersionOnANodeThatHasBoth(t *testing.T) {
+	long.Only(t)
 	for kept, given := range map[string]string{"own0": "own1", "own1": "own0"} {
 		test := func(t *testing.T, h *history) {
 			failing, versions := h.Map()[0].Active(), map[string][]string{}

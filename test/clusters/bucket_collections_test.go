@@ -236,6 +236,7 @@ func TestAChangeThatLosesARaceWithAClientKeepsBoth(t *testing.T) {
 // An application creates all its collections when it starts, while an operator creates others. No
 // login has been checked yet.
 func TestConcurrentChangesWaitForTheirTurn(t *testing.T) {
+	long.Only(t)
 	w := clustertest.New(t, 2, 2, rebalance.BucketConfig{Name: "orders", VBuckets: 2})
 	var all sync.WaitGroup
 	for i := range 100 {

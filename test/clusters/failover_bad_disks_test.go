@@ -56,6 +56,7 @@ func (c watchedCluster) awaitRebuild(node string) {
 }
 
 func TestASecondNodeIsFailedOverOnceTheReplicasAreRebuilt(t *testing.T) {
+	long.Only(t)
 	withDefaults(t, 1, func(c watchedCluster) {
 		for _, node := range []string{"n3", "n2"} {
 			c.Engine(node).Kill()

@@ -137,6 +137,7 @@ func (w *twoBuckets) proveExit() {
 }
 
 func TestFailoverDefersOnlyTheBucketWithoutReplicas(t *testing.T) {
+	long.Only(t)
 	clustertest.InVirtualTime(t, func(t *testing.T) {
 		w := newTwoBuckets(t, rebalance.Persistent)
 		w.Kill("n2")

@@ -46,6 +46,7 @@ func (c *watchedCluster) restartManager() {
 }
 
 func TestWritesAreRefusedWhileAllDisksAreFull(t *testing.T) {
+	long.Only(t)
 	inWatchedCluster(t, rebalance.Never, func(c watchedCluster) {
 		full := c.breakDisks(fault.FullDisk{})
 		actortest.Elapse(20 * time.Second)

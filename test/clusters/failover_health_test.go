@@ -71,6 +71,7 @@ func (c watchedCluster) crash(uptime time.Duration) {
 }
 
 func TestAnEngineThatKeepsCrashingIsFailedOver(t *testing.T) {
+	long.Only(t)
 	inWatchedCluster(t, 0, func(c watchedCluster) {
 		began, crashes := time.Now(), 0
 		for ; !c.isFailedOver("n2"); crashes++ {
@@ -90,6 +91,7 @@ func TestAnEngineThatKeepsCrashingIsFailedOver(t *testing.T) {
 // The manager never finds a connection refused. It only finds that the engine is loading its bucket
 // again, which would usually give the engine two minutes.
 func TestAnEngineThatRestartsAtOnceAfterEachCrashIsFailedOver(t *testing.T) {
+	long.Only(t)
 	inWatchedCluster(t, 0, func(c watchedCluster) {
 		warmUp := fault.SlowDisk{For: 200 * time.Millisecond, Kinds: []kvnode.DiskKind{kvnode.DiskRead}}
 		_, err := c.faults.Add(fault.Rule{Match: fault.Match{Node: "n2"}, Do: warmUp})
@@ -198,6 +200,7 @@ func (c watchedCluster) stopFlusher() *fault.Fault {
 }
 
 func TestANodeThatPersistsNothingIsNotHealthy(t *testing.T) {
+	long.Only(t)
 	inWatchedCluster(t, rebalance.Never, func(c watchedCluster) {
 		stopped := c.stopFlusher()
 		actortest.Elapse(55 * time.Second)
@@ -325,6 +328,7 @@ func TestAComparisonWaitsForASlowDisk(t *testing.T) {
 }
 
 func TestDisabledTrafficIsAProblemUntilTheJanitorIsAskedToRun(t *testing.T) {
+	long.Only(t)
 	inWatchedCluster(t, 0, func(c watchedCluster) {
 		engine := c.connect("n2")
 		defer engine.Close()
@@ -357,6 +361,7 @@ func (c watchedCluster) connect(node string) *kv.Client {
 
 // The engine of n2 closes the checks' connections, as it would close any client's.
 func TestClientsThatCannotConnectNeitherCauseNorPreventAnything(t *testing.T) {
+	long.Only(t)
 	inWatchedCluster(t, 0, func(c watchedCluster) {
 		isCheck := func(f mcbp.Frame) bool { return string(f.Key()) == "shearpin-client-check" }
 		refusing, err := c.faults.Add(fault.Rule{

@@ -9,10 +9,12 @@ import (
 
 	"github.com/shearpin/shearpin/actors/actortest"
 	"github.com/shearpin/shearpin/rebalance"
+	"github.com/shearpin/shearpin/test/long"
 )
 
 // In the older store, n1 is down and its replicas have all that it had.
 func TestAnOlderStoreDoesNotVouchForTheReplicasOfANodeThatHasServedSince(t *testing.T) {
+	long.Only(t)
 	onRoutes(t, false, func(t *testing.T, r *rewound) {
 		r.Write(100, "doc")
 		actortest.Elapse(5 * time.Second)
@@ -43,6 +45,7 @@ func TestAnOlderStoreDoesNotVouchForTheReplicasOfANodeThatHasServedSince(t *test
 
 // The older store has the seqnos that n1 loaded at an earlier start, but not its admission.
 func TestAnOlderStoreDoesNotTakeAnActiveForOneThatHasLostWrites(t *testing.T) {
+	long.Only(t)
 	onRoutes(t, false, func(t *testing.T, r *rewound) {
 		r.Write(100, "first")
 		r.copyAt(`"unadmitted":{`)

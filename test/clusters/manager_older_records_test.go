@@ -17,6 +17,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/rebalancetest"
 	"github.com/shearpin/shearpin/rebalance/store"
+	"github.com/shearpin/shearpin/test/long"
 	"github.com/shearpin/shearpin/test/support/clustertest"
 )
 
@@ -186,6 +187,7 @@ func (r *rewound) cutOff(node string, isCut bool) {
 }
 
 func TestAnOlderStoreDoesNotResumeARebalance(t *testing.T) {
+	long.Only(t)
 	onRoutes(t, true, func(t *testing.T, r *rewound) {
 		r.Write(100, "doc")
 		r.copyAt(`"unfinished"`)
@@ -207,6 +209,7 @@ func TestAnOlderStoreDoesNotResumeARebalance(t *testing.T) {
 }
 
 func TestAnOlderStoreDoesNotResumeAFailover(t *testing.T) {
+	long.Only(t)
 	onRoutes(t, false, func(t *testing.T, r *rewound) {
 		written := r.Write(100, "doc")
 		r.copyAt(`"failover"`)
@@ -223,6 +226,7 @@ func TestAnOlderStoreDoesNotResumeAFailover(t *testing.T) {
 }
 
 func TestAnAdoptionAddsBackANodeThatHasReturnedSince(t *testing.T) {
+	long.Only(t)
 	onRoutes(t, false, func(t *testing.T, r *rewound) {
 		r.FailOver("n2")
 		r.copyNow()
@@ -238,6 +242,7 @@ func TestAnAdoptionAddsBackANodeThatHasReturnedSince(t *testing.T) {
 // The node was cut off during its failover, so it still has active copies, which clients with an
 // old map would write to.
 func TestAnAdoptionDemotesANodeThatWasFailedOverSince(t *testing.T) {
+	long.Only(t)
 	for name, without := range map[string][]string{"it answers": nil, "it returns later": {"n2"}} {
 		t.Run(name, func(t *testing.T) {
 			onRoutes(t, false, func(t *testing.T, r *rewound) {
@@ -262,6 +267,7 @@ func TestAnAdoptionDemotesANodeThatWasFailedOverSince(t *testing.T) {
 }
 
 func TestAnAdoptionLeavesANodeActiveThatWasEmptiedSince(t *testing.T) {
+	long.Only(t)
 	onRoutes(t, false, func(t *testing.T, r *rewound) {
 		r.copyNow()
 		require.NoError(t, r.Rebalance(rebalance.Request{Keep: []string{"n0", "n1"}}).Err)
@@ -272,6 +278,7 @@ func TestAnAdoptionLeavesANodeActiveThatWasEmptiedSince(t *testing.T) {
 }
 
 func TestConsentInAnOlderStoreIsWithdrawn(t *testing.T) {
+	long.Only(t)
 	onRoutes(t, false, func(t *testing.T, r *rewound) {
 		r.FailOver("n2")
 		require.NoError(t, r.Cluster.AddBack(r.Ctx, "n2", rebalance.DiscardDiverged()))
@@ -289,6 +296,7 @@ func TestConsentInAnOlderStoreIsWithdrawn(t *testing.T) {
 }
 
 func TestAnOlderStoreDoesNotRepeatAFlush(t *testing.T) {
+	long.Only(t)
 	for name, hasAgents := range map[string]bool{"with agents": true, "without agents": false} {
 		t.Run(name, func(t *testing.T) {
 			onRoutes(t, hasAgents, func(t *testing.T, r *rewound) {
@@ -308,6 +316,7 @@ func TestAnOlderStoreDoesNotRepeatAFlush(t *testing.T) {
 // Copies may have been built since from an active that had purged tombstones. An old copy may then
 // only resume if it is as recent as the copies are now.
 func TestThePurgeSeqnosOfAnOlderStoreAreNotTrusted(t *testing.T) {
+	long.Only(t)
 	onRoutes(t, false, func(t *testing.T, r *rewound) {
 		r.Janitor()
 		r.copyNow()
@@ -324,6 +333,7 @@ func TestThePurgeSeqnosOfAnOlderStoreAreNotTrusted(t *testing.T) {
 
 // New copies would apply the limit of the collection's creation to the documents from in between.
 func TestACollectionCannotReturnToItsLimitAfterARaiseThatTheStoreHasLost(t *testing.T) {
+	long.Only(t)
 	onRoutes(t, false, func(t *testing.T, r *rewound) {
 		limited := func(limit int64) rebalance.Collection {
 			return rebalance.Collection{Name: "_default.carts", MaxTTL: limit}
@@ -345,6 +355,7 @@ func TestACollectionCannotReturnToItsLimitAfterARaiseThatTheStoreHasLost(t *test
 
 // The failed-over node has kept the old limit, so its copies may have cut documents' lives short.
 func TestCopiesThatMissedARaiseThatTheStoreHasLostAreRebuilt(t *testing.T) {
+	long.Only(t)
 	onRoutes(t, false, func(t *testing.T, r *rewound) {
 		limit := func(limit rebalance.Lifetime) {
 			_, err := r.Cluster.EditBucket(r.Ctx, "orders", rebalance.BucketEdit{MaxTTL: limit})

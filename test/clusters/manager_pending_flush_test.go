@@ -13,6 +13,7 @@ import (
 	"github.com/shearpin/shearpin/actors/actortest"
 	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/rebalance/rebalancetest"
+	"github.com/shearpin/shearpin/test/long"
 	"github.com/shearpin/shearpin/test/support/clustertest"
 )
 
@@ -86,6 +87,7 @@ func TestABucketIsNotErasedWhileANodeMayBeServingIt(t *testing.T) {
 
 // A firewall that refuses the manager's connections makes the engine look as if it had exited.
 func TestLaterWritesAreSavedIfAnEngineHadNotExitedAfterAll(t *testing.T) {
+	long.Only(t)
 	onRoutes(t, false, func(t *testing.T, r *rewound) {
 		r.config.DivergedFolder = t.TempDir()
 		r.restartManager()
@@ -105,6 +107,7 @@ func TestLaterWritesAreSavedIfAnEngineHadNotExitedAfterAll(t *testing.T) {
 }
 
 func TestNoAdoptionCancelsAMissedFlush(t *testing.T) {
+	long.Only(t)
 	for name, doubt := range map[string]func(*rewound){
 		"another bucket is adopted": func(r *rewound) { r.adoptWithoutN2("other") },
 		"the bucket is adopted":     func(r *rewound) { r.adoptWithoutN2("orders") },
@@ -125,6 +128,7 @@ func TestNoAdoptionCancelsAMissedFlush(t *testing.T) {
 }
 
 func TestAnOlderStoreCompletesAFlushThatIsStillDue(t *testing.T) {
+	long.Only(t)
 	withAndWithoutAgents(t, func(t *testing.T, r *rewound) {
 		r.missFlush()
 		r.copyNow()
@@ -138,6 +142,7 @@ func TestAnOlderStoreCompletesAFlushThatIsStillDue(t *testing.T) {
 }
 
 func TestAMissedFlushThatWasCompletedSinceIsNotRepeated(t *testing.T) {
+	long.Only(t)
 	withAndWithoutAgents(t, func(t *testing.T, r *rewound) {
 		r.missFlush()
 		r.copyNow()
@@ -192,6 +197,7 @@ func TestLaterWritesAreSavedBeforeAFlushOfRelease13IsCompleted(t *testing.T) {
 
 // The record has no branches, and the store may be older than the flush's completion.
 func TestCopiesOfUnknownAgeAreKept(t *testing.T) {
+	long.Only(t)
 	onRoutes(t, false, func(t *testing.T, r *rewound) {
 		written := r.Write(100, "new")
 		r.leaveFlushOfRelease13("")

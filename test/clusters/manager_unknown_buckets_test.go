@@ -8,6 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/shearpin/shearpin/rebalance"
+	"github.com/shearpin/shearpin/test/long"
 )
 
 // forgetNewerBucket creates a bucket, and goes back to a store that lacks it.
@@ -19,6 +20,7 @@ func (r *rewound) forgetNewerBucket() {
 }
 
 func TestABucketThatTheStoreLacksIsAProblemUntilItIsAdoptedOrIgnored(t *testing.T) {
+	long.Only(t)
 	for name, decide := range map[string]func(r *rewound) error{
 		"adopted": func(r *rewound) error { return r.Cluster.Adopt(r.Ctx, "newer") },
 		"ignored": func(r *rewound) error { return r.Cluster.IgnoreBucket(r.Ctx, "newer") },

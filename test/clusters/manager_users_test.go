@@ -92,6 +92,7 @@ func TestARestartedEngineServesNoClientsUntilItHasTheUsers(t *testing.T) {
 
 // Their lists overtake each other on the way to the agent.
 func TestParallelChangesOfUsersLeaveNoNodeBehind(t *testing.T) {
+	long.Only(t)
 	ctx := t.Context()
 	node, err := kvnode.Start(kvnode.Options{Name: "n0", User: clustertest.Admin.User, Password: clustertest.Admin.Password})
 	require.NoError(t, err)

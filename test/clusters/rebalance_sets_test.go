@@ -11,10 +11,12 @@ import (
 	"github.com/shearpin/shearpin/dcp/kvnode"
 	"github.com/shearpin/shearpin/dcp/kvnode/fault"
 	"github.com/shearpin/shearpin/rebalance"
+	"github.com/shearpin/shearpin/test/long"
 	"github.com/shearpin/shearpin/test/support/clustertest"
 )
 
 func TestBrokenStreamAbortsMoveSetAndReportsCause(t *testing.T) {
+	long.Only(t)
 	for kind, cause := range map[fault.Kind]string{
 		fault.EarlyStreamEnd: "unexpected_stream_end", fault.UnknownOpaque: "unknown_opaque", fault.AddError: "not my vbucket",
 	} {

@@ -12,6 +12,7 @@ import (
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/rebalance/store"
+	"github.com/shearpin/shearpin/test/long"
 )
 
 // another opens a cluster with a store of its own, and a bucket of the same name whose map has a
@@ -75,6 +76,7 @@ func TestAClientDoesNotMistakeATimeoutForANewStore(t *testing.T) {
 }
 
 func TestAClientFollowsItsBucket(t *testing.T) {
+	long.Only(t)
 	recreate := func(t *testing.T, e *testEnv, c *rebalance.Cluster) {
 		_, err := c.DeleteBucket(e.ctx, bucket, rebalance.DiscardDocuments())
 		require.NoError(t, err)

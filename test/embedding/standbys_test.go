@@ -11,6 +11,7 @@ import (
 	"github.com/shearpin/shearpin/actors/actortest"
 	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/rebalance/store"
+	"github.com/shearpin/shearpin/test/long"
 )
 
 // sharedStore has one standby, and a lease that lasts until the store is closed.
@@ -41,6 +42,7 @@ func (e *testEnv) shareStore(standby store.Standby) *sharedStore {
 }
 
 func TestPartitionedLeaderStepsDownForHealthyStandby(t *testing.T) {
+	long.Only(t)
 	withEnv(t, true, func(t *testing.T, e *testEnv) {
 		shared := e.shareStore(store.Standby{Name: "m2"})
 		leader := e.cluster("n0", "n1")

@@ -12,6 +12,7 @@ import (
 	"github.com/shearpin/shearpin/dcp/kvnode"
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance"
+	"github.com/shearpin/shearpin/test/long"
 	"github.com/shearpin/shearpin/test/needs"
 	"github.com/shearpin/shearpin/test/support/clustertest"
 )
@@ -84,6 +85,7 @@ func (f *fleet) replaceManager() {
 }
 
 func TestDeletedDocumentsDoNotReturnWithAnOldCopy(t *testing.T) {
+	long.Only(t)
 	// Each of these leaves the active on a copy that was built after the purge.
 	for name, replaceActive := range map[string]func(f *fleet, active, spare string){
 		"move": func(f *fleet, _, spare string) { f.rebalance(spare) },
