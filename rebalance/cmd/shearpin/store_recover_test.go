@@ -17,7 +17,7 @@ import (
 
 func TestARecoveryWithoutEtcdChoosesABackup(t *testing.T) {
 	dir := t.TempDir()
-	for name, day := range map[string]int{"a": 1, "b": 3, "c": 2, "b2": 2, "b3": 100_000} {
+	for name, day := range map[string]int{"a": 1, "b": 3, "c": 2, "b2": 2, "b3": 30_000} {
 		kept, path, written := store.NewMemory(), filepath.Join(dir, name), time.Date(2026, 1, day, 0, 0, 0, 0, time.UTC)
 		_, err := store.NewBuckets(t.Context(), kept)
 		require.NoError(t, err)
