@@ -104,7 +104,7 @@ func TestACleanStopWithAWrongDateHidesNoLaterCrash(t *testing.T) {
 			c := newClinic()
 			var stopped time.Time
 			reports := func() {
-				c.handleMeasurement("n1", reading{Report{Report: hoststat.Report{Time: c.now, Stopped: stopped}}, c.now, c.now})
+				c.handleMeasurement("n1", reading{Report{Time: c.now, Stopped: stopped}, c.now, c.now})
 				c.answers()
 			}
 			if isSeenToChange {
@@ -127,7 +127,7 @@ func TestACleanStopCountsAlthoughTheClockWasSetForwardSince(t *testing.T) {
 	c := newClinic()
 	var stopped time.Time
 	reports := func() {
-		c.handleMeasurement("n1", reading{Report{Report: hoststat.Report{Time: c.now, Stopped: stopped}}, c.now, c.now})
+		c.handleMeasurement("n1", reading{Report{Time: c.now, Stopped: stopped}, c.now, c.now})
 		c.answers()
 	}
 	c.pass(time.Minute, reports)
