@@ -40,7 +40,7 @@ const (
 func (h *Host) probe(ctx context.Context, _ string, asked wire.Probe) (any, error) {
 	ctx, cancel := context.WithTimeout(ctx, min(cmp.Or(asked.Timeout, probeTimeout), probeTimeout))
 	defer cancel()
-	engine, isMember := h.findMember(asked.Node)
+	engine, isMember := h.nodes.find(asked.Node)
 	if !isMember {
 		return nil, fmt.Errorf("the agent knows no node %q", asked.Node)
 	}
@@ -54,19 +54,6 @@ func (h *Host) probe(ctx context.Context, _ string, asked wire.Probe) (any, erro
 	_ = client.Close()
 	serves := func(bucket string) bool { return h.serves(ctx, asked.Node, bucket) }
 	return wire.Probed{Serves: slices.ContainsFunc(asked.Buckets, serves)}, nil
-}
-
-// findMember also knows the members after a restart of the agent, before a leader has sent them.
-func (h *Host) findMember(node string) (kv.Endpoint, bool) {
-	if engine, found := h.nodes.find(node); found {
-		return engine, true
-	}
-	for _, n := range h.fence.file.get().Arm.Nodes {
-		if n.Name == node {
-			return h.Endpoint(node, n.Addr), true
-		}
-	}
-	return kv.Endpoint{}, false
 }
 
 // meansGone reports whether a failure to connect would make a manager count an engine as gone.
