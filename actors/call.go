@@ -8,9 +8,10 @@ import (
 	"time"
 )
 
-// call is one call in progress: the message, and a slot for its outcome. The call is in the
+// call is one call in progress: the message, and room for its outcome. The call is in the
 // callee's list of watchers, so that the callee's death completes it just as a reply would. The
-// first outcome wins; later ones are dropped.
+// first outcome wins; later ones are dropped. A call is never reused, so a late answer only ever
+// finds the call that it was meant for.
 type call struct {
 	from, callee *PID
 	msg          any
@@ -18,12 +19,12 @@ type call struct {
 	settled      atomic.Bool
 	value        any
 	err          error
-	ready        chan struct{} // used by Call
-	request      *request      // used by Request and SendRequest instead of ready
+	ready        slot     // used by Call
+	request      *request // used by Request and SendRequest instead of ready
 }
 
 func newCall(from, callee *PID, msg any) *call {
-	return &call{from: from, callee: callee, msg: msg, ready: make(chan struct{}, 1)}
+	return &call{from: from, callee: callee, msg: msg}
 }
 
 // settle stores the outcome if it is the first, and wakes the caller.
@@ -34,7 +35,7 @@ func (k *call) settle(v any, err error) bool {
 	k.value, k.err = v, err
 	switch {
 	case k.request == nil:
-		k.ready <- struct{}{} // never blocks: there is only one outcome
+		k.ready <- err // never blocks: there is only one outcome
 	case k.request.respond != nil:
 		(*k.request.respond)(v, err)
 	case k.request.pending != nil:
@@ -153,6 +154,10 @@ func (k *call) exchange(ctx context.Context, as kind, m any) (any, error) {
 		}
 		unawaited = stopUnawaited
 	}
+	if to == nil {
+		return nil, NoProcess
+	}
+	k.ready = to.sys.newSlot()
 	if !to.watch(&k.at, k) {
 		return nil, NoProcess
 	}
@@ -170,6 +175,7 @@ func (k *call) exchange(ctx context.Context, as kind, m any) (any, error) {
 		to.noteStop(unawaited)
 	}
 	v, err := k.await(ctx, callerDied)
+	to.sys.slots.Put(k.ready)
 	if to.sys.resumer != nil {
 		if from != nil {
 			to.sys.endWait(from.id)
@@ -180,14 +186,18 @@ func (k *call) exchange(ctx context.Context, as kind, m any) (any, error) {
 	return v, err
 }
 
-// await waits for the outcome.
+// await waits for the outcome. When it returns, the call is settled and k.ready is empty.
 func (k *call) await(ctx context.Context, callerDied <-chan struct{}) (any, error) {
-	from, to := k.from, k.callee
+	from, to, ended := k.from, k.callee, ctx.Done()
+	if ended == nil && callerDied == nil { // a plain receive is much cheaper than a select
+		err := <-k.ready
+		return k.value, err
+	}
 	var cause error
 	select {
-	case <-k.ready:
-		return k.value, k.err
-	case <-ctx.Done():
+	case err := <-k.ready:
+		return k.value, err
+	case <-ended:
 		cause = context.Cause(ctx)
 	case <-callerDied:
 		cause = from.reason
@@ -197,8 +207,8 @@ func (k *call) await(ctx context.Context, callerDied <-chan struct{}) (any, erro
 		return nil, &WaitError{"call", to, cause}
 	}
 	// An outcome arrived at the same moment, and wins.
-	<-k.ready
-	return k.value, k.err
+	err := <-k.ready
+	return k.value, err
 }
 
 // watch registers w to be notified of p's death. It returns false if p is dead.
@@ -224,7 +234,7 @@ func (p *PID) unwatch(n *node[watcher]) bool {
 	removed := p.watchers.remove(n)
 	p.mu.Unlock()
 	if p.foreign != nil {
-		p.foreign.forget(n)
+		p.foreign.forget(p, n)
 	}
 	return removed
 }

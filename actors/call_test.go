@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"runtime"
 	"sync"
 	"testing"
 	"time"
@@ -174,3 +175,54 @@ func TestFromIdentifiesTheCaller(t *testing.T) {
 type batch struct{}
 
 func (batch) GetMessages() []any { return []any{1, 2} }
+
+// racing answers each call with its own number. It ends the caller's wait first, so that the answer
+// races with the caller's giving up. It also answers the previous call again.
+type racing struct {
+	actors.Base
+	previous actors.From
+}
+
+type racingCall struct {
+	number int
+	giveUp func()
+}
+
+func (r *racing) HandleCall(_ *actors.Context, from actors.From, msg any) error {
+	call := msg.(racingCall)
+	r.previous.Reply("late")
+	call.giveUp()
+	if call.number%3 == 0 {
+		runtime.Gosched()
+	}
+	from.Reply(call.number)
+	r.previous = from
+	return nil
+}
+
+// Calls and starts reuse the channels on which they wait.
+func TestALateAnswerNeverReachesALaterCallOrStart(t *testing.T) {
+	sys := newSystem(t)
+	pid, err := sys.Start(t.Context(), &racing{})
+	require.NoError(t, err)
+	var callers sync.WaitGroup
+	for range 4 {
+		callers.Go(func() {
+			for i := range 500 {
+				ctx, cancel := context.WithCancel(t.Context())
+				if answer, err := pid.Call(ctx, racingCall{i, cancel}); err == nil {
+					assert.Equal(t, i, answer)
+				} else {
+					assert.ErrorIs(t, err, context.Canceled)
+				}
+				if started, err := sys.Start(ctx, actors.Base{}); err == nil {
+					started.Kill()
+				}
+				answer, err := pid.Call(t.Context(), racingCall{-i, func() {}})
+				assert.NoError(t, err)
+				assert.Equal(t, -i, answer)
+			}
+		})
+	}
+	callers.Wait()
+}

@@ -12,10 +12,9 @@ import (
 // while one of its callbacks is still running. From then on, its Context has no effect: messages
 // sent before the death are delivered, and later ones are not.
 type Context struct {
-	self    *PID
-	log     *slog.Logger
-	later   *deferredWork // created on first use
-	started bool
+	self  *PID
+	log   *slog.Logger
+	later *deferredWork // created on first use
 }
 
 // Self returns this process.
@@ -117,17 +116,14 @@ func (c *Context) Go(fn func(ctx context.Context) any) {
 	c.self.launch(c.self.lifetime(), fn)
 }
 
-// launch runs fn in a goroutine that belongs to p. If p is dead, it returns false
-// without running fn.
-func (p *PID) launch(ctx context.Context, fn func(ctx context.Context) any) bool {
+// launch runs fn in a goroutine that belongs to p, unless p is dead.
+func (p *PID) launch(ctx context.Context, fn func(ctx context.Context) any) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if !p.Alive() {
-		return false
+	if p.Alive() {
+		p.helpers++
+		p.runHelper(ctx, fn)
 	}
-	p.helpers++
-	p.runHelper(ctx, fn)
-	return true
 }
 
 func (p *PID) help(ctx context.Context, fn func(ctx context.Context) any) {
@@ -136,18 +132,23 @@ func (p *PID) help(ctx context.Context, fn func(ctx context.Context) any) {
 		if !returned {
 			p.post(ours, helperCrash{panicReason(recover())})
 		}
-		p.mu.Lock()
-		p.helpers--
-		outlived := !p.Alive()
-		p.mu.Unlock()
-		if outlived {
-			p.sys.addLingering(-1)
-		}
+		p.endHelper()
 	}()
 	if v := fn(ctx); v != nil {
 		p.post(plain, v)
 	}
 	returned = true
+}
+
+// endHelper records that one of p's helpers has finished.
+func (p *PID) endHelper() {
+	p.mu.Lock()
+	p.helpers--
+	outlived := !p.Alive()
+	p.mu.Unlock()
+	if outlived {
+		p.sys.addLingering(-1)
+	}
 }
 
 // Timer is a handle on a delayed message that a process has scheduled for itself with

@@ -258,7 +258,7 @@ func (p *PID) report(reason error, inHand *item) {
 	switch {
 	case errors.As(reason, &panicked):
 		level = slog.LevelWarn
-	case !p.context.started, !p.Alive():
+	case !p.hasStarted(), !p.Alive():
 		return
 	}
 	if !p.sys.log.Enabled(context.Background(), level) {
@@ -269,8 +269,8 @@ func (p *PID) report(reason error, inHand *item) {
 	s.format(p.impl)
 	attrs := make([]slog.Attr, 0, 10)
 	attrs = append(attrs, slog.String("part", "process"), slog.Any("process", p))
-	if p.kind != "" {
-		attrs = append(attrs, slog.String("kind", p.kind))
+	if p.Kind() != "" {
+		attrs = append(attrs, slog.String("kind", p.Kind()))
 	}
 	switch {
 	case s.Err != nil:

@@ -37,7 +37,7 @@ func (p *PID) markDead(reason error) bool {
 			next |= lingering
 		}
 		if p.state.CompareAndSwap(old, next) {
-			n := p.helpers
+			n := int(p.helpers)
 			if next&lingering != 0 {
 				n++
 			}

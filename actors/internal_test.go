@@ -94,6 +94,36 @@ func TestInbox(t *testing.T) {
 	require.Empty(t, b.take(nil))
 }
 
+// Inboxes pass their large buffers on to each other, but never a message.
+func TestInboxesShareOnlyEmptyBuffers(t *testing.T) {
+	rng := rand.New(rand.NewPCG(3, 4))
+	var boxes [4]struct {
+		inbox
+		batch    []item
+		put, got int
+	}
+	for range 2000 {
+		owner := rng.IntN(len(boxes))
+		b := &boxes[owner]
+		if rng.IntN(3) == 0 {
+			for range 1 << rng.IntN(12) {
+				b.inbox.put(item{plain, [2]int{owner, b.put}})
+				b.put++
+			}
+			continue
+		}
+		for _, it := range b.batch { // others have run since it was taken
+			if want := [2]int{owner, b.got}; it.msg != want {
+				require.Equal(t, want, it.msg)
+			}
+			b.got++
+		}
+		b.batch = b.take(b.batch)
+		require.Equal(t, b.put-b.got, b.size())
+		require.False(t, slices.ContainsFunc(b.batch[len(b.batch):cap(b.batch)], func(it item) bool { return it.msg != nil }))
+	}
+}
+
 // onDown runs a function at the very moment when the process's watchers are notified of its death.
 type onDown struct {
 	at node[watcher]

@@ -18,7 +18,7 @@ type PID struct {
 	sys    *System
 	id     uint64
 	name   string
-	kind   string
+	kind   *string             // shared with the other processes that were started with the same option
 	parent atomic.Pointer[PID] // cleared at death, or each incarnation would keep all of its ancestors in memory
 	queue  queue
 	inbox  inbox
@@ -41,12 +41,12 @@ type PID struct {
 	// either completes before the death becomes visible, or does nothing. To lock two PIDs, lock
 	// the one with the lower id first.
 	mu       sync.Mutex
+	helpers  int32 // running goroutines started by Go, and the wrapped actor
 	reason   error
 	watchers list[watcher] // monitors, and calls waiting for an answer
 	links    list[*link]
 	owned    list[resource]  // released at death: its own monitors, requests, timers
-	starter  chan error      // until the start has succeeded or failed
-	helpers  int             // running goroutines started by Go
+	starter  slot            // until the start has succeeded or failed
 	life     *processContext // created on first use
 	nextDead *PID            // links processes that die in one exit
 }
@@ -57,6 +57,8 @@ const (
 	lingering                        // dead, but a callback is still running
 	trapping                         // exit signals arrive as messages
 	halting                          // Proto.Actor's Stop was received; it takes priority over queued messages
+	initialized                      // the start has succeeded
+	initOverdue                      // the process was killed because its init timeout had expired
 	stopAsked                        // a request to stop has been put into the mailbox
 	stopUnawaited                    // that request came from a Stop whose context had already ended
 )
@@ -86,10 +88,10 @@ func (p *PID) Name() string {
 
 // Kind returns the kind given to WithKind, or "".
 func (p *PID) Kind() string {
-	if p == nil {
+	if p == nil || p.kind == nil {
 		return ""
 	}
-	return p.kind
+	return *p.kind
 }
 
 // System returns the process's system; nil for a nil PID.
@@ -108,7 +110,7 @@ func (p *PID) String() string {
 	case p.name != "":
 		return p.name
 	default:
-		return p.kind + "#" + strconv.FormatUint(p.id, 10)
+		return p.Kind() + "#" + strconv.FormatUint(p.id, 10)
 	}
 }
 
@@ -146,7 +148,7 @@ func (p *PID) Lingering() int {
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	n := p.helpers
+	n := int(p.helpers)
 	if p.state.Load()&lingering != 0 {
 		n++
 	}
@@ -217,11 +219,12 @@ func typeAttr(msg any) slog.Attr { return slog.String("type", fmt.Sprintf("%T", 
 // nor a search. Unlike a map it keeps the order of insertion, so that simulations are repeatable.
 // The zero list is empty. The owner's lock guards it.
 type list[T any] struct {
-	first, last *node[T]
-	n           int
+	first *node[T]
+	n     int
 }
 
-// node is an item's place in a list; the item embeds it.
+// node is an item's place in a list; the item embeds it. The first node's prev is the last node,
+// which saves each list a pointer.
 type node[T any] struct {
 	prev, next *node[T]
 	in         *list[T]
@@ -231,13 +234,12 @@ type node[T any] struct {
 // push appends item. n is its node and must not be in a list.
 func (l *list[T]) push(n *node[T], item T) {
 	n.item, n.in = item, l
-	n.prev, n.next = l.last, nil
-	if l.last != nil {
-		l.last.next = n
+	if first := l.first; first != nil {
+		n.prev, n.next = first.prev, nil
+		first.prev.next, first.prev = n, n
 	} else {
-		l.first = n
+		n.prev, n.next, l.first = n, nil, n
 	}
-	l.last = n
 	l.n++
 }
 
@@ -246,15 +248,15 @@ func (l *list[T]) remove(n *node[T]) bool {
 	if n.in != l {
 		return false
 	}
-	if n.prev != nil {
-		n.prev.next = n.next
-	} else {
+	if n == l.first {
 		l.first = n.next
+	} else {
+		n.prev.next = n.next
 	}
 	if n.next != nil {
 		n.next.prev = n.prev
-	} else {
-		l.last = n.prev
+	} else if l.first != nil {
+		l.first.prev = n.prev
 	}
 	n.prev = nil
 	n.next = nil

@@ -4,6 +4,7 @@ import (
 	"runtime"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -12,7 +13,7 @@ import (
 func (p *pool) resting() int {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return len(p.idle)
+	return p.idle
 }
 
 // Everything scheduled runs once, all of it concurrently if necessary; only a few goroutines stay,
@@ -46,6 +47,36 @@ func TestPool(t *testing.T) {
 	p.Schedule(func() { close(ran) })
 	<-ran
 	require.Zero(t, p.resting())
+}
+
+// A goroutine that was woken for one function may stand in for another. Even so, no function waits
+// behind one that blocks.
+func TestPoolRunsWhatABlockedFunctionHasScheduled(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p := newPool()
+		defer p.close()
+		var all sync.WaitGroup
+		var hop func(left int)
+		hop = func(left int) {
+			if left == 0 {
+				all.Done()
+				return
+			}
+			began := make(chan struct{})
+			p.Schedule(func() { close(began); hop(left - 1) })
+			if left%7 == 0 {
+				<-began
+			}
+		}
+		for range 3 {
+			all.Add(1)
+			p.Schedule(func() { hop(5000) })
+		}
+		all.Wait()
+		synctest.Wait()
+		require.Zero(t, p.coming)
+		require.Empty(t, p.queue)
+	})
 }
 
 // A function that ends its goroutine does not affect anything else.

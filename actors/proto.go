@@ -52,6 +52,8 @@ type bridge struct {
 	sys    *System
 	actors *actor.ActorSystem
 	shared *sharedState
+	// root is a context without the middleware that the program may have given to actors.Root.
+	root *actor.RootContext
 	// id sets the addresses of this system's processes apart from those of other systems.
 	id string
 	// Answers and events use separate queues, so that an event subscriber can wait for an answer.
@@ -72,7 +74,7 @@ const maxQueued = 1 << 16
 func newBridge(s *System, actors *actor.ActorSystem) *bridge {
 	shared := sharedIn(actors)
 	return &bridge{
-		sys: s, actors: actors, shared: shared, id: shared.nextID(),
+		sys: s, actors: actors, shared: shared, root: actor.NewRootContext(actors, nil), id: shared.nextID(),
 		answers: outbox{log: s.log, overflow: "answers_dropped"}, events: outbox{log: s.log, overflow: "events_dropped"},
 		adapters: map[*PID]*adapter{}, names: map[string][]*adapter{},
 	}
@@ -121,7 +123,7 @@ func (p *PID) announce() bool {
 	return b == nil || p.name == "" || b.expose(p) != nil || !p.Alive()
 }
 
-func (b *bridge) idOf(p *PID) string { return p.kind + b.id + "." + strconv.FormatUint(p.id, 10) }
+func (b *bridge) idOf(p *PID) string { return p.Kind() + b.id + "." + strconv.FormatUint(p.id, 10) }
 
 // expose gives a process an address in the ActorSystem, unless it already has one, and returns the
 // adapter that receives messages at that address. It returns nil if the process is dead, or if
@@ -138,7 +140,7 @@ func (b *bridge) expose(p *PID) *adapter {
 		return nil
 	}
 	if p.name != "" {
-		if _, free := registry.Add(alias{b, p.name}, b.sys.prefix+p.name); !free && b.names[p.name] == nil {
+		if _, free := registry.Add(&alias{bridge: b, name: p.name}, b.sys.prefix+p.name); !free && b.names[p.name] == nil {
 			p.unwatch(&a.at)
 			return nil
 		}

@@ -2,6 +2,7 @@ package actors
 
 import (
 	"slices"
+	"sync/atomic"
 
 	"github.com/asynkron/protoactor-go/actor"
 	"google.golang.org/protobuf/types/known/wrapperspb"
@@ -108,10 +109,10 @@ func (a *adapter) post(l *letter) (alive bool) {
 // toDeadLetters turns a message that the wrapped actor can no longer handle into a dead letter. If
 // the message is a request, its sender must get the exit reason of the process that wraps the
 // actor. So the message is kept until that process has exited.
-func (a *adapter) toDeadLetters(l *letter) {
-	l.bridge = a.bridge
-	if !a.process.watch(&l.at, l) {
-		l.handleDown(a.process, a.process.Reason())
+func (ap *actorProcess) toDeadLetters(l *letter) {
+	l.bridge = ap.bridge
+	if !ap.self.watch(&l.at, l) {
+		l.handleDown(ap.self, ap.self.Reason())
 	}
 }
 
@@ -170,8 +171,8 @@ func (a *adapter) watch(w watching) bool {
 	return open
 }
 
-func (a *adapter) tell(w watching) {
-	a.answers.force(func() { a.bridge.process(w.watcher).SendSystemMessage(w.watcher, &actor.Terminated{Who: w.watched}) })
+func (b *bridge) tell(w watching) {
+	b.answers.force(func() { b.process(w.watcher).SendSystemMessage(w.watcher, &actor.Terminated{Who: w.watched}) })
 }
 
 func (a *adapter) handleDown(_ *PID, reason error) {
@@ -223,13 +224,23 @@ func (p *PID) halt() error {
 type alias struct {
 	*bridge
 	name string
+	// last is the incarnation that had the name at the last lookup. It has it for life.
+	last atomic.Pointer[adapter]
 }
 
-func (a alias) current() actor.Process {
+func (a *alias) current() actor.Process {
+	if d := a.last.Load(); d != nil && d.process.Alive() {
+		return d
+	}
+	return a.lookUp()
+}
+
+func (a *alias) lookUp() actor.Process {
 	holder := a.sys.Whereis(a.name)
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if d := a.adapters[holder]; d != nil {
+	d := a.adapters[holder]
+	if a.last.Store(d); d != nil {
 		return d
 	}
 	for _, d := range a.names[a.name] {
@@ -246,9 +257,9 @@ func (a alias) current() actor.Process {
 	return a.actors.DeadLetter
 }
 
-func (a alias) SendUserMessage(to *actor.PID, message any) { a.current().SendUserMessage(to, message) }
+func (a *alias) SendUserMessage(to *actor.PID, message any) { a.current().SendUserMessage(to, message) }
 
-func (a alias) SendSystemMessage(to *actor.PID, message any) {
+func (a *alias) SendSystemMessage(to *actor.PID, message any) {
 	a.current().SendSystemMessage(to, message)
 }
-func (a alias) Stop(to *actor.PID) { a.current().Stop(to) }
+func (a *alias) Stop(to *actor.PID) { a.current().Stop(to) }

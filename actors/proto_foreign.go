@@ -5,7 +5,6 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
-	"sync"
 	"sync/atomic"
 	"time"
 
@@ -70,7 +69,7 @@ import (
 //   - A continuation of ReenterAfter is dropped if its persistent actor has stopped and the process
 //     has exited.
 func FromProps(props *actor.Props) Process {
-	ap := &actorProcess{props: props, started: make(chan struct{}), stopped: make(chan struct{})}
+	ap := &actorProcess{props: props, changed: make(chan struct{}, 1)}
 	ap.backlog.Store(1)
 	return ap
 }
@@ -79,8 +78,8 @@ func FromProps(props *actor.Props) Process {
 type actorProcess struct {
 	Base
 	*bridge
-	props   *actor.Props
-	adapter *adapter
+	props *actor.Props
+	self  *PID
 	// initTimeout is how long Init may take. It is negative if there is no limit.
 	initTimeout time.Duration
 	// id is the ID under which the actor is spawned. No other incarnation has it.
@@ -91,8 +90,8 @@ type actorProcess struct {
 	mailbox *actorMailbox
 	// routing is nil unless they spawn a router.
 	routing *routing
-	// spawning maps the ID of each actor that is being spawned to its [spawnAttempt].
-	spawning sync.Map
+	// spawning lists the spawns that are in progress. The process's lock guards it.
+	spawning list[*spawnAttempt]
 	// isAwaited means that the process was asked to stop by its parent or by [PID.Stop], which have
 	// their own timeouts. Only the callbacks use it.
 	isAwaited bool
@@ -101,18 +100,22 @@ type actorProcess struct {
 	// backlog is 0, so that they don't overtake those messages.
 	backlog atomic.Int64
 
-	// started is closed when the actor has handled Started, or has failed before that. stopped is
-	// closed when it has terminated.
-	started, stopped   chan struct{}
-	starting, stopping sync.Once
+	// started is set when the actor has handled Started, or has failed before that. stopped is set
+	// when it has terminated. changed wakes the start after either, and when the process has died.
+	started, stopped atomic.Bool
+	changed          chan struct{}
+	// atProcess is the actor's place among the resources of its process. isAdopted means that the
+	// actor counts as one of the process's helpers. The process's lock guards both.
+	atProcess node[resource]
+	isAdopted bool
 	// failure is the actor's first crash. stopReason is the reason that was given with the first
 	// request to stop the actor.
 	failure, stopReason atomic.Pointer[error]
 	failedToStart       atomic.Bool
-	// calls holds the calls that the actor has yet to answer. Each key is the *node[watcher] with
-	// which a call watches for the exit of this process. Each value is the [receiver] that gets the
-	// actor's response.
-	calls sync.Map
+	// calls holds the calls that the actor has yet to answer. Each key is the node with which a
+	// call watches for the exit of this process. Each value gets the actor's response. The
+	// process's lock guards it.
+	calls map[*node[watcher]]*receiver
 }
 
 // An [actorProcess] sends itself these messages.
@@ -139,8 +142,8 @@ const (
 )
 
 func (ap *actorProcess) Init(c *Context) error {
-	ap.bridge = c.System().ensureBridge()
-	if ap.adapter = ap.expose(c.self); ap.adapter == nil {
+	ap.bridge, ap.self = c.System().ensureBridge(), c.self
+	if !c.self.Alive() {
 		return c.self.Reason() // it was killed at once
 	}
 	claims := ap.shared.journals.inheritedBy(ap.registeredName())
@@ -185,7 +188,6 @@ func (ap *actorProcess) startLate(c *Context, journalsFree <-chan struct{}) erro
 // startActor spawns the actor, and waits until it has handled Started.
 func (ap *actorProcess) startActor(c *Context) error {
 	c.TrapExits()
-	life := c.self.lifetime()
 	if err := ap.spawn(); err != nil {
 		return err
 	}
@@ -193,28 +195,37 @@ func (ap *actorProcess) startActor(c *Context) error {
 		ap.markStarted()
 		ap.watch(ap.pid, func(*actor.Terminated) { ap.end() })
 	}
-	if !c.self.launch(life, func(context.Context) any { return ap.await(life) }) {
-		ap.await(life) // it was killed meanwhile
-	}
 	defer c.Resumed()
-	select {
-	case <-ap.started:
-	case <-ap.stopped:
-	case <-life.Done():
+	if !ap.adopt() { // the process was killed meanwhile, so this callback lingers in the actor's place
+		ap.target.Stop(ap.pid)
+		ap.waitUntil(ap.stopped.Load)
 	}
+	isOver := func() bool { return ap.stopped.Load() || !c.self.Alive() }
+	ap.waitUntil(func() bool { return ap.started.Load() || isOver() })
 	if !ap.failedToStart.Load() {
 		ap.backlog.Add(-1)
 		return nil // the start has succeeded, even if the actor has exited since
 	}
+	// A failed start leaves nothing behind, unless the actor hangs.
 	ap.target.Stop(ap.pid)
-	overdue := make(chan struct{})
-	defer c.Clock().AfterFunc(ap.stopTimeoutInStart(), func() { close(overdue) }).Stop()
-	select { // a failed start leaves nothing behind, unless the actor hangs
-	case <-ap.stopped:
-	case <-overdue:
-	case <-life.Done():
-	}
+	var overdue atomic.Bool
+	defer c.Clock().AfterFunc(ap.stopTimeoutInStart(), func() { overdue.Store(true); ap.wakeStart() }).Stop()
+	ap.waitUntil(func() bool { return overdue.Load() || isOver() })
 	return ap.reason()
+}
+
+// waitUntil blocks the start until isDone, which it asks again after each call of wakeStart.
+func (ap *actorProcess) waitUntil(isDone func() bool) {
+	for !isDone() {
+		<-ap.changed
+	}
+}
+
+func (ap *actorProcess) wakeStart() {
+	select {
+	case ap.changed <- struct{}{}:
+	default:
+	}
 }
 
 // stopTimeoutInStart returns how long a start waits for actors that are stopping: those of the
@@ -226,32 +237,30 @@ func (ap *actorProcess) stopTimeoutInStart() time.Duration {
 	return min(crashStopTimeout, ap.initTimeout/2)
 }
 
-// await blocks until the actor has stopped. If the process that wraps the actor dies first, await
-// tells the actor to stop and goes on waiting. During that time, the call counts towards
-// [System.Lingering].
-func (ap *actorProcess) await(life context.Context) any {
-	select {
-	case <-ap.stopped:
-	case <-life.Done():
-		ap.target.Stop(ap.pid)
-		<-ap.stopped
+// adopt ties the actor to its process, without a goroutine that would wait for either. If the
+// process dies first, it stops the actor, which counts towards [System.Lingering] until it has
+// terminated. adopt returns false if the process is already dead.
+func (ap *actorProcess) adopt() bool {
+	p := ap.self
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.Alive() && !ap.stopped.Load() {
+		ap.isAdopted = true
+		p.helpers++
+		p.owned.push(&ap.atProcess, ap)
 	}
-	ap.calls.Range(func(call, _ any) bool {
-		ap.forget(call.(*node[watcher]))
-		return true
-	})
-	return actorStopped{}
+	return p.Alive()
 }
 
-func (ap *actorProcess) markStarted() { ap.starting.Do(func() { close(ap.started) }) }
+// abandon is called when the process dies before its actor.
+func (ap *actorProcess) abandon() {
+	ap.wakeStart()
+	go ap.target.Stop(ap.pid) // a router's Stop waits, and some dispatchers run the actor inside it
+}
 
-func (ap *actorProcess) hasStarted() bool {
-	select {
-	case <-ap.started:
-		return true
-	default:
-		return false
-	}
+func (ap *actorProcess) markStarted() {
+	ap.started.Store(true)
+	ap.wakeStart()
 }
 
 // crashReason converts what Proto.Actor has recovered. Call it while the frames that panicked are
@@ -279,13 +288,13 @@ func (ap *actorProcess) fail(failure *actor.Failure) {
 // abort makes the process stop its actor, and then exit with reason. Any goroutine may call it.
 func (ap *actorProcess) abort(reason error) {
 	ap.recordFailure(reason)
-	ap.adapter.process.Send(stopActor{})
+	ap.self.Send(stopActor{})
 }
 
 // recordFailure reports whether this is the first failure, which is the exit reason.
 func (ap *actorProcess) recordFailure(reason error) bool {
 	isFirst := ap.failure.CompareAndSwap(nil, &reason)
-	if !ap.hasStarted() {
+	if !ap.started.Load() {
 		ap.failedToStart.Store(true)
 		ap.markStarted()
 	}
@@ -298,18 +307,31 @@ func (ap *actorProcess) recordFailure(reason error) bool {
 // limitStop makes the process exit after d, even if the actor hasn't stopped by then. Any goroutine
 // may call it, because SendAfter only uses what the process's lock guards.
 func (ap *actorProcess) limitStop(d time.Duration) {
-	ap.adapter.process.context.SendAfter(d, stopOverdue{})
+	ap.self.context.SendAfter(d, stopOverdue{})
 }
 
 func (ap *actorProcess) isStopping() bool {
-	return ap.stopReason.Load() != nil || ap.failure.Load() != nil || !ap.adapter.process.Alive()
+	return ap.stopReason.Load() != nil || ap.failure.Load() != nil || !ap.self.Alive()
 }
 
+// end runs when the actor has terminated, and makes the process exit.
 func (ap *actorProcess) end() {
-	ap.stopping.Do(func() {
-		ap.actors.ProcessRegistry.Remove(ap.parent)
-		close(ap.stopped)
-	})
+	ap.actors.ProcessRegistry.Remove(ap.parent)
+	p := ap.self
+	p.mu.Lock()
+	ap.stopped.Store(true)
+	p.owned.remove(&ap.atProcess)
+	wasAdopted, calls := ap.isAdopted, ap.calls
+	ap.isAdopted, ap.calls = false, nil
+	p.mu.Unlock()
+	for _, r := range calls {
+		r.close()
+	}
+	if wasAdopted {
+		p.endHelper()
+	}
+	ap.wakeStart()
+	p.Send(actorStopped{})
 }
 
 func (ap *actorProcess) reason() error {
@@ -344,7 +366,7 @@ func (ap *actorProcess) send(message any) {
 // request is answered with the exit reason.
 func (ap *actorProcess) reject(to *actor.PID, message any) {
 	if ap.isStopping() {
-		ap.adapter.toDeadLetters(&letter{to: to, message: message})
+		ap.toDeadLetters(&letter{to: to, message: message})
 	} else {
 		ap.actors.DeadLetter.SendUserMessage(to, message)
 	}
@@ -395,9 +417,9 @@ func (ap *actorProcess) HandleCast(_ *Context, msg any) error {
 }
 
 func (ap *actorProcess) HandleCall(c *Context, from From, msg any) error {
-	call := &from.call.at
+	p, call := c.self, &from.call.at
 	r := ap.newReceiver(func(response any) {
-		ap.calls.Delete(call)
+		ap.forget(p, call)
 		switch response := response.(type) {
 		case *actor.DeadLetterResponse:
 			// If the actor is gone, don't answer: the call will fail with the actor's exit reason,
@@ -411,27 +433,33 @@ func (ap *actorProcess) HandleCall(c *Context, from From, msg any) error {
 			from.Reply(response)
 		}
 	})
-	ap.calls.Store(call, r)
-	c.self.mu.Lock()
-	waits := call.in != nil
-	c.self.mu.Unlock()
-	select {
-	case <-ap.stopped: // await may have closed the other receivers already
-		waits = false
-	default:
+	p.mu.Lock()
+	waits := call.in != nil && !ap.stopped.Load() // otherwise nothing would close the receiver
+	if waits {
+		if ap.calls == nil {
+			ap.calls = map[*node[watcher]]*receiver{}
+		}
+		ap.calls[call] = r
 	}
+	p.mu.Unlock()
 	if !waits {
-		ap.forget(call)
+		r.close()
 	}
 	ap.send(&actor.MessageEnvelope{Message: msg, Sender: r.pid})
 	return nil
 }
 
-// forget cleans up after a call whose caller no longer waits: it closes the temporary address at
-// which the actor's response would have arrived.
-func (ap *actorProcess) forget(call *node[watcher]) {
-	if r, ok := ap.calls.LoadAndDelete(call); ok {
-		r.(*receiver).close()
+// forget cleans up after a call to p that has been answered, or whose caller no longer waits: it
+// closes the temporary address for the actor's response.
+func (ap *actorProcess) forget(p *PID, call *node[watcher]) {
+	p.mu.Lock()
+	r := ap.calls[call]
+	if delete(ap.calls, call); len(ap.calls) == 0 {
+		ap.calls = nil // a map never shrinks
+	}
+	p.mu.Unlock()
+	if r != nil {
+		r.close()
 	}
 }
 

@@ -82,7 +82,7 @@ func (m *actorMailbox) PostSystemMessage(message any) {
 func (m *actorMailbox) InvokeUserMessage(message any) {
 	switch {
 	case m.role == supervised && (m.stopped || m.owner.failure.Load() != nil):
-		m.owner.adapter.toDeadLetters(&letter{to: m.context.Self(), message: message})
+		m.owner.toDeadLetters(&letter{to: m.context.Self(), message: message})
 	case !m.stopped:
 		m.inHand, m.crash = message, nil
 		m.context.InvokeUserMessage(message)
@@ -171,7 +171,7 @@ func (m *actorMailbox) EscalateFailure(reason, message any) {
 func (m *actorMailbox) handleCrash() {
 	self := m.context.Self()
 	if m.inHand != nil {
-		m.owner.adapter.toDeadLetters(&letter{to: self, message: m.inHand, delivered: true})
+		m.owner.toDeadLetters(&letter{to: self, message: m.inHand, delivered: true})
 		m.inHand = nil
 	}
 	if m.stopping {
@@ -205,7 +205,7 @@ func (m *actorMailbox) abandon() {
 	defer func() {
 		_ = recover() // the first crash has been reported
 		for _, watcher := range m.watchers.Values() {
-			m.owner.adapter.tell(watching{watcher, self})
+			m.owner.tell(watching{watcher, self})
 		}
 		if m.role != supervised {
 			m.owner.process(parent).SendSystemMessage(parent, &actor.Terminated{Who: self})

@@ -47,7 +47,7 @@ type persistentActor interface {
 
 // registeredName returns the name of the process in the ActorSystem, or "" if it has none.
 func (ap *actorProcess) registeredName() string {
-	if name := ap.adapter.process.name; name != "" {
+	if name := ap.self.name; name != "" {
 		return ap.sys.prefix + name
 	}
 	return ""
@@ -132,7 +132,7 @@ func (j refusingJournal) Restart() {
 // be stuck. An actor can't stop while one of its children hangs, so the wait is limited once they
 // have all handled Stopping.
 func (ap *actorProcess) awaitJournals(life context.Context, claims []*journalClaim) bool {
-	ap.sys.log.Warn("journal_in_use", slog.Any("process", ap.adapter.process), slog.String("part", "process"),
+	ap.sys.log.Warn("journal_in_use", slog.Any("process", ap.self), slog.String("part", "process"),
 		slog.String("key", claims[0].holder.key),
 		slog.String("advice", "the start waits until the persistent actors of the previous process have stopped"))
 	for _, claim := range claims {
@@ -167,7 +167,7 @@ func (ap *actorProcess) revoke(claims []*journalClaim) {
 		claim.ended = true
 		claim.mu.Unlock()
 		if isIdle {
-			ap.sys.log.Warn("journal_taken_over", slog.Any("process", ap.adapter.process), slog.String("part", "process"),
+			ap.sys.log.Warn("journal_taken_over", slog.Any("process", ap.self), slog.String("part", "process"),
 				slog.String("key", claim.holder.key),
 				slog.String("advice", "the previous actor won't get Stopped; check whether a child of it hangs"))
 			ap.shared.journals.release(claim)
@@ -251,7 +251,7 @@ func (c *journalClaim) markStopping() {
 func (j *journalClaims) take(w *journalWriter) (*journalClaim, error) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
-	if !w.owner.adapter.process.Alive() {
+	if !w.owner.self.Alive() {
 		return nil, nil
 	}
 	name, use := w.owner.registeredName(), j.byKey[w.key]
@@ -430,7 +430,7 @@ func (w *journalWriter) guardSnapshots(handle func()) {
 	}
 	defer func() {
 		if reason := recover(); reason == errSnapshotRefused {
-			w.owner.sys.log.Warn("snapshot_refused", slog.Any("process", w.owner.adapter.process), slog.String("part", "process"),
+			w.owner.sys.log.Warn("snapshot_refused", slog.Any("process", w.owner.self), slog.String("part", "process"),
 				slog.String("key", w.key), slog.String("advice", "the actor has crashed, so its callback ends at PersistSnapshot"))
 		} else if reason != nil {
 			panic(reason)
@@ -522,7 +522,7 @@ func (w *journalWriter) reviewContinuations(handled any) {
 	switch handled.(type) {
 	case *actor.Restarting:
 	case *actor.Stopped:
-		isFinal = w.Parent() == w.owner.parent || !w.owner.adapter.process.Alive()
+		isFinal = w.Parent() == w.owner.parent || !w.owner.self.Alive()
 	default:
 		return
 	}

@@ -62,30 +62,64 @@ func sourceOf(function any) string {
 	return file
 }
 
-// privateField returns a function that reads a nested field of the struct that pointer points to.
-// fields is the path to that field; every element but the last names a pointer to another struct.
-// The function returns the zero T if one of those pointers, or the field itself, is nil.
-func privateField[T any](pointer any, fields ...string) (func() T, error) {
-	t := reflect.TypeOf(pointer)
-	for i, name := range fields {
-		var field reflect.StructField
-		found := isStructPointer(t)
-		if found {
-			field, found = t.Elem().FieldByName(name)
-		}
-		if !found || (i == len(fields)-1 && !field.Type.AssignableTo(reflect.TypeFor[T]())) {
-			return nil, unsupported(pointer, fields[:i+1]...)
-		}
-		t = field.Type
+// fieldQuery asks for a field of the struct that a type points to. The field's type must be
+// assignable to want.
+type fieldQuery struct {
+	pointer, want reflect.Type
+	name          string
+}
+
+// foundFields caches the answers to each [fieldQuery], because every spawn asks the same ones.
+var foundFields sync.Map
+
+// find returns the field, or nil if there is none that fits.
+func (q fieldQuery) find() *reflect.StructField {
+	if field, known := foundFields.Load(q); known {
+		return field.(*reflect.StructField)
 	}
-	return func() (value T) {
-		v := reflect.ValueOf(pointer)
-		for _, name := range fields {
-			if v = v.Elem().FieldByName(name); v.IsZero() {
-				return value
-			}
+	if !isStructPointer(q.pointer) {
+		return nil
+	}
+	field, found := q.pointer.Elem().FieldByName(q.name)
+	if !found || !field.Type.AssignableTo(q.want) {
+		return nil
+	}
+	foundFields.Store(q, &field)
+	return &field
+}
+
+// fieldIn returns a field of the struct that pointer points to, as if it were exported.
+func fieldIn(pointer reflect.Value, field *reflect.StructField) reflect.Value {
+	return reflect.NewAt(field.Type, pointer.Elem().FieldByIndex(field.Index).Addr().UnsafePointer()).Elem()
+}
+
+// privateField returns a function that reads a nested field of the struct that pointer points to.
+// names is the path to that field; every element but the last names a pointer to another struct.
+// The function returns the zero T if one of those pointers, or the field itself, is nil.
+func privateField[T any](pointer any, names ...string) (func() T, error) {
+	t, fields := reflect.TypeOf(pointer), make([]*reflect.StructField, len(names))
+	for i, name := range names {
+		want := reflect.TypeFor[any]()
+		if i == len(names)-1 {
+			want = reflect.TypeFor[T]()
 		}
-		reflect.ValueOf(&value).Elem().Set(reflect.NewAt(v.Type(), v.Addr().UnsafePointer()).Elem())
+		if fields[i] = (fieldQuery{t, want, name}).find(); fields[i] == nil {
+			return nil, unsupported(pointer, names[:i+1]...)
+		}
+		t = fields[i].Type
+	}
+	return func() (zero T) {
+		v := reflect.ValueOf(pointer)
+		for _, field := range fields {
+			if v.IsZero() {
+				return zero
+			}
+			v = fieldIn(v, field)
+		}
+		if v.IsZero() {
+			return zero
+		}
+		value, _ := reflect.TypeAssert[T](v.Convert(reflect.TypeFor[T]()))
 		return value
 	}, nil
 }
@@ -93,15 +127,11 @@ func privateField[T any](pointer any, fields ...string) (func() T, error) {
 // fieldOf returns a settable field of the struct that pointer points to. It returns the zero Value
 // if there is no such field.
 func fieldOf(pointer any, name string) reflect.Value {
-	owner := reflect.ValueOf(pointer)
-	if !isStructPointer(reflect.TypeOf(pointer)) || owner.IsNil() {
+	owner, field := reflect.ValueOf(pointer), fieldQuery{reflect.TypeOf(pointer), reflect.TypeFor[any](), name}.find()
+	if field == nil || owner.IsNil() {
 		return reflect.Value{}
 	}
-	field := owner.Elem().FieldByName(name)
-	if !field.IsValid() {
-		return field
-	}
-	return reflect.NewAt(field.Type(), field.Addr().UnsafePointer()).Elem()
+	return fieldIn(owner, field)
 }
 
 // privatePointer returns the address of a field of the struct that pointer points to.
@@ -155,12 +185,12 @@ func chainsOf(context actor.Context) (chains contextChains, err error) {
 
 // mailboxOf returns the function that creates the mailboxes for props.
 func mailboxOf(props *actor.Props) (actor.MailboxProducer, error) {
-	read, err := privateField[actor.MailboxProducer](props, "mailboxProducer")
+	producer, err := privatePointer[actor.MailboxProducer](props, "mailboxProducer")
 	if err != nil {
 		return nil, err
 	}
-	if producer := read(); producer != nil {
-		return producer, nil
+	if *producer != nil {
+		return *producer, nil
 	}
 	return actor.Unbounded(), nil
 }

@@ -36,8 +36,8 @@ type routing struct {
 	current  atomic.Pointer[routerState]
 	draining sync.Once
 
-	// Only the actor that manages the routees uses the remaining fields. manager is its context, and
-	// sender is what it has chosen to send the routed messages with.
+	// Only the actor that manages the routees uses the remaining fields. manager is its context,
+	// and sender is what it has chosen to send the routed messages with.
 	manager actor.Context
 	sender  actor.SenderContext
 	routees *actor.PIDSet
@@ -74,7 +74,7 @@ func (r *routing) SetSender(sender actor.SenderContext) {
 	ap := r.owner
 	manager, err := contextOf(ap.process(ap.actors.NewLocalPID(ap.id + routerSuffix)))
 	if err != nil {
-		ap.adapter.process.exit(err)
+		ap.self.exit(err)
 		return
 	}
 	r.manager, r.sender, r.isPool = manager, sender, len(manager.Children()) > 0
@@ -115,7 +115,7 @@ func (r *routing) handleEmptyPool(last *actor.PID) {
 		return
 	}
 	ap.stopReason.CompareAndSwap(nil, new(Normal))
-	ap.adapter.process.Send(stopActor{})
+	ap.self.Send(stopActor{})
 }
 
 func (r *routing) RouteMessage(message any) {
@@ -131,7 +131,7 @@ func (r *routing) RouteMessage(message any) {
 func (r *routing) drain() {
 	r.draining.Do(func() {
 		r.owner.limitStop(childrenStopTimeout)
-		p := r.owner.adapter.process
+		p := r.owner.self
 		p.launch(p.lifetime(), func(life context.Context) any {
 			r.poisonRoutees(life)
 			return stopActor{}
@@ -187,19 +187,19 @@ const maxRouterRestarts = 10
 // router keeps crashing, retryRouter ends the wait, and the spawn fails.
 func (ap *actorProcess) retryRouter(failure *actor.Failure) bool {
 	id := strings.TrimSuffix(failure.Who.Id, routerSuffix)
-	attempt, isSpawning := ap.spawning.Load(id)
-	if process, _ := ap.actors.ProcessRegistry.GetLocal(id); !isSpawning || !isRouter(process) {
+	attempt := ap.attemptToSpawn(id)
+	if process, _ := ap.actors.ProcessRegistry.GetLocal(id); attempt == nil || !isRouter(process) {
 		return false
 	}
 	manager := ap.process(failure.Who)
 	state, created, err := routerInternals(manager)
 	if err != nil {
-		ap.adapter.process.exit(err)
+		ap.self.exit(err)
 		return true
 	}
 	state.SetRoutees(actor.NewPIDSet()) // without a set, the router panics when a routee terminates
 	failure.RestartStats.Fail()
-	outcome := &attempt.(*spawnAttempt).failure
+	outcome := &attempt.failure
 	if failure.RestartStats.FailureCount() > maxRouterRestarts {
 		outcome.CompareAndSwap(nil, new(crashReason(failure.Reason)))
 	}

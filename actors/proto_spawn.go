@@ -23,9 +23,8 @@ func (ap *actorProcess) spawn() (err error) {
 			ap.actors.ProcessRegistry.Remove(ap.actors.NewLocalPID(ap.id))
 		}
 	}()
-	props, attempt := *ap.props, &spawnAttempt{owner: ap, id: ap.id}
-	props.Configure(actor.WithGuardian(nil))
-	if ap.pid, err = attempt.run(propsSpawner(), &props, spawner{actor.NewRootContext(ap.actors, nil), attempt}); err == nil {
+	attempt := &spawnAttempt{owner: ap, id: ap.id}
+	if ap.pid, err = attempt.run(spawnWithoutGuardian, ap.props, spawner{ap.root, attempt}); err == nil {
 		ap.target = ap.process(ap.pid)
 	}
 	return err
@@ -65,14 +64,19 @@ func isCalledBySpawn() bool {
 	}
 }
 
-// propsSpawner returns a function that spawns an actor with the spawn function of its props.
-// Proto.Actor exposes that spawn function only to middleware.
-func propsSpawner() (spawn actor.SpawnFunc) {
+// spawnFromProps spawns an actor with the spawn function of its props. Proto.Actor exposes that
+// spawn function only to middleware.
+var spawnFromProps = func() (spawn actor.SpawnFunc) {
 	new(actor.Props).Configure(actor.WithSpawnMiddleware(func(next actor.SpawnFunc) actor.SpawnFunc {
 		spawn = next
 		return next
 	}))
 	return spawn
+}()
+
+// spawnWithoutGuardian spawns a supervised actor from its own copy of the props.
+func spawnWithoutGuardian(system *actor.ActorSystem, id string, props *actor.Props, parent actor.SpawnerContext) (*actor.PID, error) {
+	return spawnFromProps(system, id, props.Configure(actor.WithGuardian(nil)), parent)
 }
 
 // spawner is the context in which a supervised actor is spawned.
@@ -100,6 +104,19 @@ type spawnAttempt struct {
 	isUnnamed bool
 	// failure is set if the spawn must fail.
 	failure atomic.Pointer[error]
+	at      node[*spawnAttempt]
+}
+
+// attemptToSpawn returns the spawn of the actor with this ID, or nil if none is in progress.
+func (ap *actorProcess) attemptToSpawn(id string) *spawnAttempt {
+	ap.self.mu.Lock()
+	defer ap.self.mu.Unlock()
+	for n := ap.spawning.first; n != nil; n = n.next {
+		if n.item.id == id {
+			return n.item
+		}
+	}
+	return nil
 }
 
 // hasGenerated reports whether the ID of an actor that a has spawned contains a counter of
@@ -111,9 +128,13 @@ func (a *spawnAttempt) run(spawn actor.SpawnFunc, props *actor.Props, parent act
 	if props, err = a.addHooks(props); err != nil {
 		return nil, err
 	}
-	ap.spawning.Store(id, a)
+	ap.self.mu.Lock()
+	ap.spawning.push(&a.at, a)
+	ap.self.mu.Unlock()
 	defer func() {
-		ap.spawning.Delete(id)
+		ap.self.mu.Lock()
+		ap.spawning.remove(&a.at)
+		ap.self.mu.Unlock()
 		if failure := a.failure.Load(); failure != nil {
 			if recover() == nil && pid != nil { // a router that couldn't create its routees
 				ap.process(pid).Stop(pid)
@@ -121,7 +142,7 @@ func (a *spawnAttempt) run(spawn actor.SpawnFunc, props *actor.Props, parent act
 			pid, err = nil, *failure
 		}
 	}()
-	if pid, err = spawn(ap.actors, id, props, parent); err == nil && id == ap.id {
+	if pid, err = spawn(ap.actors, id, props, parent); err == nil && id == ap.id && ap.mailbox == nil {
 		if err := ap.checkRouting(); err != nil {
 			a.failure.CompareAndSwap(nil, &err)
 		}

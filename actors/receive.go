@@ -46,7 +46,7 @@ func (i *invoker) InvokeUserMessage(any) {
 		for n := range batch {
 			if state := p.state.Load(); state&dead != 0 {
 				break
-			} else if state&halting != 0 && c.started {
+			} else if state&halting != 0 && state&initialized != 0 {
 				if reason = p.halt(); reason != nil {
 					inHand, returned = nil, true
 					return
@@ -82,6 +82,7 @@ func (i *invoker) InvokeUserMessage(any) {
 			}
 		}
 	}
+	inHand = nil // its buffer may belong to another inbox by now
 	if c.later != nil {
 		c.later.idle.arm(c)
 	}
@@ -142,7 +143,7 @@ func (p *PID) boot() error {
 	if err := p.impl.Init(&p.context); err != nil {
 		return err
 	}
-	p.context.started = p.decideStart(nil)
+	p.decideStart(nil)
 	return nil
 }
 
@@ -173,7 +174,7 @@ func (p *PID) end(reason error, inHand *item) {
 		defer p.replyLast()
 		p.report(reason, inHand)
 	}()
-	if p.context.started && p.Alive() {
+	if p.hasStarted() && p.Alive() {
 		p.impl.Terminate(&p.context, reason)
 	}
 	returned = true

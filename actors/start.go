@@ -2,7 +2,6 @@ package actors
 
 import (
 	"context"
-	"sync/atomic"
 	"time"
 )
 
@@ -22,7 +21,8 @@ type InitTimeouter interface{ InitTimeout() time.Duration }
 type StartOption func(*startOptions)
 
 type startOptions struct {
-	name, kind  string
+	name        string
+	kind        *string
 	initTimeout time.Duration
 }
 
@@ -31,7 +31,7 @@ type startOptions struct {
 func WithName(name string) StartOption { return func(o *startOptions) { o.name = name } }
 
 // WithKind sets what kind of process this is, for lists, logs and errors.
-func WithKind(kind string) StartOption { return func(o *startOptions) { o.kind = kind } }
+func WithKind(kind string) StartOption { return func(o *startOptions) { o.kind = &kind } }
 
 // WithInitTimeout sets the timeout for Init. When it expires, the process is killed and the start
 // fails with ErrInitTimeout. Zero means the default.
@@ -95,18 +95,8 @@ func (c *Context) start(m *monitor, impl Process, opts []StartOption) (*PID, err
 
 // start starts a process: linked to parent, monitored by m's owner, or neither.
 func (s *System) start(ctx context.Context, parent *PID, m *monitor, impl Process, opts []StartOption) (*PID, error) {
-	var o startOptions
-	if t, ok := impl.(InitTimeouter); ok {
-		o.initTimeout = t.InitTimeout()
-	}
-	for _, opt := range opts {
-		opt(&o)
-	}
-	if o.initTimeout == 0 {
-		o.initTimeout = DefaultInitTimeout
-	}
-
-	decided := make(chan error, 1)
+	o := optionsOf(impl, opts)
+	decided := s.newSlot()
 	p := &PID{sys: s, id: s.lastID.Add(1), name: o.name, kind: o.kind, impl: impl, starter: decided}
 	p.parent.Store(parent)
 	p.context.self = p
@@ -122,33 +112,59 @@ func (s *System) start(ctx context.Context, parent *PID, m *monitor, impl Proces
 		return nil, err
 	}
 
-	var late atomic.Bool
 	if o.initTimeout > 0 {
-		defer s.clock.AfterFunc(o.initTimeout, func() {
-			late.Store(true)
-			p.abortStart()
-		}).Stop()
+		defer s.clock.AfterFunc(o.initTimeout, func() { p.abortStart(initOverdue) }).Stop()
 	}
-	var err error
-	select {
-	case err = <-decided:
-	case <-ctx.Done():
-		p.abortStart()
-		if err = <-decided; err == Killed {
-			err = &WaitError{"start", p, context.Cause(ctx)}
-		}
-	}
+	err := p.awaitStart(ctx, decided)
+	s.slots.Put(decided)
 	if s.resumer != nil {
 		s.endWait(waiterOf(ctx))
 	}
 	switch {
 	case err == nil:
 		return p, nil
-	case err == Killed && late.Load():
+	case err == Killed && p.state.Load()&initOverdue != 0:
 		return nil, ErrInitTimeout
 	default:
 		return nil, asFailure(err)
 	}
+}
+
+// optionsOf returns the options for a start of impl, with the defaults filled in.
+func optionsOf(impl Process, opts []StartOption) startOptions {
+	var o startOptions
+	if t, ok := impl.(InitTimeouter); ok {
+		o.initTimeout = t.InitTimeout()
+	}
+	if len(opts) > 0 {
+		changed := o // it escapes to the heap, which a start without options is spared
+		for _, opt := range opts {
+			opt(&changed)
+		}
+		o = changed
+	}
+	if o.initTimeout == 0 {
+		o.initTimeout = DefaultInitTimeout
+	}
+	return o
+}
+
+// awaitStart waits for the outcome of p's start, and aborts the start if ctx ends first.
+func (p *PID) awaitStart(ctx context.Context, decided slot) error {
+	ended := ctx.Done()
+	if ended == nil { // a plain receive is much cheaper than a select
+		return <-decided
+	}
+	select {
+	case err := <-decided:
+		return err
+	case <-ended:
+	}
+	p.abortStart(0)
+	if err := <-decided; err != Killed {
+		return err
+	}
+	return &WaitError{"start", p, context.Cause(ctx)}
 }
 
 // enrol registers a process in the system, and its name in the ActorSystem too.
@@ -188,25 +204,33 @@ func (p *PID) tieToStarter(m *monitor) error {
 	return nil
 }
 
-// decideStart reports the outcome of the start to the starter. Only the first call has an effect,
-// and only that call returns true.
-func (p *PID) decideStart(err error) bool {
+// decideStart reports the outcome of the start to the starter. Only the first call has an effect.
+func (p *PID) decideStart(err error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.starter == nil || (err == nil && !p.Alive()) {
-		return false
+		return
+	}
+	if err == nil {
+		p.state.Or(initialized)
 	}
 	p.starter <- err
 	p.starter = nil
-	return true
 }
 
-// abortStart kills p if its start has neither succeeded nor failed yet.
-func (p *PID) abortStart() {
+// hasStarted reports whether p's start has succeeded.
+func (p *PID) hasStarted() bool { return p.state.Load()&initialized != 0 }
+
+// abortStart kills p if its start has neither succeeded nor failed yet, and sets the given flags.
+func (p *PID) abortStart(flags uint32) {
 	p.mu.Lock()
-	marked := p.starter != nil && p.markDead(Killed)
+	aborts := p.starter != nil && p.Alive()
+	if aborts {
+		p.state.Or(flags)
+		p.markDead(Killed)
+	}
 	p.mu.Unlock()
-	if marked {
+	if aborts {
 		finishExits(p)
 	}
 }

@@ -61,6 +61,9 @@ type System struct {
 	bridging sync.Once
 
 	lastID atomic.Uint64
+	// slots holds empty channels for [System.newSlot]. Each system has its own, because a channel
+	// can't leave the synctest bubble in which it was made.
+	slots *sync.Pool
 
 	// mu guards the fields below. Code that holds it may send a message, which takes the locks of
 	// an inbox and of the dispatcher. It must not take any other lock.
@@ -83,6 +86,7 @@ func NewSystem(o Options) *System {
 		prefix:     o.NamePrefix,
 		names:      make(map[string]*PID),
 		emptied:    make(chan struct{}),
+		slots:      &sync.Pool{New: func() any { return make(slot, 1) }},
 		// Proto.Actor's lock-free mailbox allocates for every message, but holds no memory when it
 		// is empty. That suits us, because we only send wake-ups through it. The ring-buffer
 		// mailbox would account for a quarter of an idle process's memory.
@@ -116,6 +120,13 @@ func (s *System) newQueue(p *PID) queue {
 	q.Start()
 	return q
 }
+
+// slot is a channel that tells a goroutine the outcome of a call or a start. Exactly one sender
+// wins the right to use it, and sends once. So the waiter may put it back into System.slots when it
+// has received that value, or has won the right itself: nothing can arrive in it after that.
+type slot chan error
+
+func (s *System) newSlot() slot { return s.slots.Get().(slot) }
 
 // endPool ends the goroutines of the system's own dispatcher.
 func (s *System) endPool() {
@@ -280,79 +291,6 @@ func (s *System) checkEmptied() {
 	default:
 		close(s.emptied)
 	}
-}
-
-// pool is the default dispatcher: one goroutine for each mailbox that has messages. A few
-// goroutines are kept for reuse, because a new goroutine starts with a small stack, and growing
-// that stack doubles the cost of getting from the mailbox to a callback.
-type pool struct {
-	limit int
-
-	mu     sync.Mutex
-	idle   []chan func() // the most recently used is last
-	closed bool
-}
-
-// defaultThroughput is Proto.Actor's default.
-const defaultThroughput = 300
-
-func newPool() *pool { return &pool{limit: 2 * runtime.GOMAXPROCS(0)} }
-
-// Schedule implements Dispatcher.
-func (p *pool) Schedule(fn func()) {
-	p.mu.Lock()
-	last := len(p.idle) - 1
-	if last < 0 {
-		p.mu.Unlock()
-		go p.work(fn)
-		return
-	}
-	next := p.idle[last]
-	p.idle = p.idle[:last]
-	p.mu.Unlock()
-	next <- fn // never blocks: the channel has room and one user
-}
-
-// Throughput implements Dispatcher.
-func (p *pool) Throughput() int { return defaultThroughput }
-
-// work is the body of a pool goroutine. It runs fn, then waits in the idle list for further
-// functions. It returns when the idle list is full or the pool is closed. A function that calls
-// runtime.Goexit does no harm, because Schedule starts new goroutines as needed.
-func (p *pool) work(fn func()) {
-	var next chan func()
-	for fn != nil {
-		fn()
-		if next == nil {
-			next = make(chan func(), 1)
-		}
-		if !p.park(next) {
-			return
-		}
-		fn = <-next
-	}
-}
-
-// park adds a goroutine to the idle list, unless the list is full.
-func (p *pool) park(next chan func()) bool {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	if p.closed || len(p.idle) >= p.limit {
-		return false
-	}
-	p.idle = append(p.idle, next)
-	return true
-}
-
-// close ends the idle goroutines, and the others once they are done.
-func (p *pool) close() {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	p.closed = true
-	for _, next := range p.idle {
-		next <- nil
-	}
-	p.idle = nil
 }
 
 // Clock provides the time and timers of a system. The default is [RealClock]; actortest has one

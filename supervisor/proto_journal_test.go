@@ -1,7 +1,9 @@
 package supervisor_test
 
 import (
+	"runtime"
 	"slices"
+	"strconv"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -292,6 +294,20 @@ func TestEachChildOfAnActorTemplateHasItsOwnNameAndJournal(t *testing.T) {
 			_, err = supervisor.StartChildWith(t.Context(), sup, arg)
 			assert.ErrorAs(t, err, new(*supervisor.ArgumentError))
 		}
+	})
+}
+
+func TestIdleActorsHaveNoGoroutines(t *testing.T) {
+	inHousehold(t, func(t *testing.T, at *actorTree) {
+		sup, before := at.startAccounts(supervisor.Backoff{}), runtime.NumGoroutine()
+		kept := 2 * runtime.GOMAXPROCS(0) // by the dispatcher
+		entities := 10*kept + 100
+		for i := range entities {
+			_, err := supervisor.StartChildWith(t.Context(), sup, strconv.Itoa(i))
+			require.NoError(t, err)
+		}
+		synctest.Wait()
+		assert.Less(t, runtime.NumGoroutine()-before, entities/2)
 	})
 }
 
