@@ -24,6 +24,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/rebalance/kvclient"
 	"github.com/shearpin/shearpin/rebalance/rebalancetest"
+	"github.com/shearpin/shearpin/test/long"
 	"github.com/shearpin/shearpin/test/memnet"
 	"github.com/shearpin/shearpin/test/support/lateconn"
 	"github.com/shearpin/shearpin/test/support/testbed"
@@ -179,6 +180,7 @@ func TestOtherWritesAvoidTheConnectionOfACallback(t *testing.T) {
 }
 
 func TestWritersWithShortDeadlinesRecoverFromAStall(t *testing.T) {
+	long.Only(t)
 	const often, seldom = roundTrip / 5, roundTrip * 3 / 2 // durable writes to one key can't overlap
 	for name, interval := range map[string]time.Duration{"Set": often, "Do": often, "Batch": often, "SetDurably": seldom} {
 		withDistantClient(t, func(t *testing.T, c *distant) {
@@ -198,6 +200,7 @@ func TestWritersWithShortDeadlinesRecoverFromAStall(t *testing.T) {
 }
 
 func TestOnlyKeysInDoubtWaitUntilASilentConnectionIsGivenUp(t *testing.T) {
+	long.Only(t)
 	for name, inDoubt := range map[string]int{"Set": 1, "SetDurably": 1, "Do": 1, "Batch": 2} {
 		t.Run(name, func(t *testing.T) {
 			withDistantClient(t, func(t *testing.T, c *distant) {

@@ -18,6 +18,7 @@ import (
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance/kvclient"
+	"github.com/shearpin/shearpin/test/long"
 )
 
 func succeeded(answer mcbp.Frame) bool { return answer != nil && answer.Status() == mcbp.StatusSuccess }
@@ -85,6 +86,7 @@ func TestABatchWaitsForASlowDurableWriteButItsOtherKeysDoNot(t *testing.T) {
 
 // In the engine, each of them would wait for its own timeout, with the key in doubt all along.
 func TestAbandonedDurableWritesToOneKeyDoNotPileUp(t *testing.T) {
+	long.Only(t)
 	for name, write := range durableWrites {
 		t.Run(name, func(t *testing.T) {
 			withDeadReplica(t, "none", func(t *testing.T, client *kvclient.Client, key func(string) string) {

@@ -21,6 +21,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/rebalance/kvclient"
 	"github.com/shearpin/shearpin/rebalance/rebalancetest"
+	"github.com/shearpin/shearpin/test/long"
 )
 
 // withSlowWrites runs a test on a healthy bucket whose durable writes are slowed down by a rule.
@@ -75,6 +76,7 @@ func TestSlowDurableWritesResetNoConnections(t *testing.T) {
 
 // The writers queue up more durable writes than fit into their deadlines, so some must fail.
 func TestDurableWritesDoNotCollapseWhenTheirQueueIsTooLong(t *testing.T) {
+	long.Only(t)
 	const period = 3 * time.Second
 	prepares := fault.Match{Direction: fault.Received, Opcodes: []mcbp.Opcode{mcbp.OpDCPPrepare}}
 	for name, test := range map[string]struct {

@@ -21,6 +21,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/kvclient"
 	"github.com/shearpin/shearpin/rebalance/rebalancetest"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
+	"github.com/shearpin/shearpin/test/long"
 	"github.com/shearpin/shearpin/test/support/lateconn"
 	"github.com/shearpin/shearpin/test/support/testbed"
 )
@@ -218,6 +219,7 @@ func TestADurableWriteDoesNotHoldUpThePlainOnesOfItsBatch(t *testing.T) {
 }
 
 func TestAnAbandonedDurableBatchLeavesNoBacklog(t *testing.T) {
+	long.Only(t)
 	for minimum, packet := range durableUnder {
 		for name, send := range map[string]func(context.Context, *kvclient.Client, []mcbp.Packet){
 			"Batch": func(ctx context.Context, c *kvclient.Client, batch []mcbp.Packet) { _, _ = c.Batch(ctx, batch) },

@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/shearpin/shearpin/rebalance/internal/advice"
+	"github.com/shearpin/shearpin/test/long"
 )
 
 // withOlderDocuments backs up permanent documents whose collection has since got a limit. It also
@@ -60,6 +61,7 @@ func TestTheAdviceAboutShortenedExpiriesWorks(t *testing.T) {
 }
 
 func TestTheAdviceAboutUnsupportedRoutesNamesRealCommands(t *testing.T) {
+	long.Only(t)
 	for _, path := range []string{
 		"/controller/rebalance", "/controller/stopRebalance", "/controller/failOver", "/controller/setRecoveryType", "/controller/addNode",
 		"/controller/startLogsCollection", "/pools/default/buckets", "/pools/default/tasks", "/settings/rbac/users", "/settings/indexes",

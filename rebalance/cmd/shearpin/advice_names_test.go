@@ -11,6 +11,7 @@ import (
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/advice"
+	"github.com/shearpin/shearpin/test/long"
 	"github.com/shearpin/shearpin/test/needs"
 )
 
@@ -38,6 +39,7 @@ func valuesIn(t *testing.T, line string) (values []any) {
 }
 
 func TestAdviceKeepsANameThatLooksLikeAFlag(t *testing.T) {
+	long.Only(t)
 	for _, name := range []string{"n0", "-x", "--allow-loss", "--help", "-it's -- odd", "a -- b"} {
 		names := []string{name}
 		for _, c := range []struct {

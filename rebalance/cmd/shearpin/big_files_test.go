@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/shearpin/shearpin/test/long"
 	"github.com/shearpin/shearpin/test/support/certtest"
 	"github.com/shearpin/shearpin/test/support/memcap"
 )
@@ -92,6 +93,7 @@ daemon: {command: embedded, folder: engine, listen: %[1]q}
 )
 
 func TestEveryArgumentThatNamesAFileRefusesABigOne(t *testing.T) {
+	long.Only(t)
 	memcap.Run(t, func() {
 		d := newDecoy(t, "shop", "1")
 		d.enterFolder(t, false)

@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/shearpin/shearpin/rebalance/client"
+	"github.com/shearpin/shearpin/test/long"
 )
 
 // withoutCluster are the commands that work on this machine alone, or that are services.
@@ -64,6 +65,7 @@ func TestNoCommandChangesAnotherClusterThanThatOfTheVariable(t *testing.T) {
 }
 
 func TestEveryCommandGoesAheadIfItsClusterIsCertain(t *testing.T) {
+	long.Only(t)
 	for _, c := range slices.DeleteFunc(clusterCommands(t), sample.followsVariable) {
 		t.Run(c.name, func(t *testing.T) {
 			production, staging := newDecoy(t, "production", "1"), newDecoy(t, "staging", "2")

@@ -8,6 +8,8 @@ import (
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+
+	"github.com/shearpin/shearpin/test/long"
 )
 
 // harmlessIfEmpty are the exceptions that the reference lists, besides --reason.
@@ -16,6 +18,7 @@ var harmlessIfEmpty = []string{
 }
 
 func TestEveryChangingCommandRefusesAnEmptyFlag(t *testing.T) {
+	long.Only(t)
 	all := everyCommand(t)
 	for _, c := range all { // these only change something with a flag
 		if flag := map[string]string{"engine": "--hand-over", "plan": "--out plan.json"}[c.name]; flag != "" {

@@ -82,7 +82,7 @@ func TestErrorsSayWhatIsWrong(t *testing.T) {
 		" ":                        io.EOF,
 		`{} {}`:                    ErrMoreData,
 		`{}]`:                      ErrMoreData,
-		`{"inner": {"nmae": "a"}}`: &UnknownFieldError{Field: "inner.nmae"},
+		`{"inner": {"size": "a"}}`: &UnknownFieldError{Field: "inner.size"},
 		`[]`:                       &TypeError{Value: "array", Type: reflect.TypeFor[request]()},
 		`{"name": 1234}`:           &TypeError{Field: "name", Value: "number", Type: reflect.TypeFor[string]()},
 		`{"max_ttl": "secret"}`:    &TypeError{Field: "max_ttl", Value: "string", Type: reflect.TypeFor[int]()},
@@ -94,7 +94,7 @@ func TestErrorsSayWhatIsWrong(t *testing.T) {
 	assert.ErrorIs(t, Decode(strings.NewReader(`{"name": `), new(request)), io.ErrUnexpectedEOF)
 }
 
-// The control API recognizes a body that is too large by the reader's error.
+// The control API recognises a body that is too large by the reader's error.
 func TestTheReadersErrorIsKept(t *testing.T) {
 	broken := io.MultiReader(strings.NewReader(`{"name": "a`), iotest.ErrReader(assert.AnError))
 	assert.ErrorIs(t, Decode(broken, new(request)), assert.AnError)
