@@ -36,8 +36,8 @@ type routing struct {
 	current  atomic.Pointer[routerState]
 	draining sync.Once
 
-	// Only the actor that manages the routees uses the remaining fields. manager is its context,
-	// and sender is what it has chosen to send the routed messages with.
+	// Only the actor that manages the routees uses the remaining fields. manager is its
+	// context, and sender is what it has chosen to send the routed messages with.
 	manager actor.Context
 	sender  actor.SenderContext
 	routees *actor.PIDSet
