@@ -40,6 +40,9 @@ func (s *sleeper) Disconnect(context.Context) error {
 	return nil
 }
 
+// Stats shows that no application streams from the node.
+func (*sleeper) Stats(context.Context, string, func(key, value string)) error { return nil }
+
 func (s *sleeper) VBucketStates(context.Context) (map[uint16]kv.VBucketInfo, error) {
 	copies := map[uint16]kv.VBucketInfo{}
 	for vb, state := range s.states {
