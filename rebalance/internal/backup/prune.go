@@ -200,8 +200,10 @@ func (p *pruner) deleteAt(ctx context.Context, t workercmd.Tail, seqno uint64) e
 		//
 		// SET_WITH_META works in both, so use it to overwrite the document with an empty one that
 		// has already expired.
-		expired := write{key: key, expiry: 1, vb: t.VB, step: opSetWithMeta, replaces: cas}
-		expired.rev = 2 // a rollback would take revision 1 for the key's first version
+		expired := write{
+			key: key, expiry: 1, vb: t.VB, step: opSetWithMeta, replaces: cas,
+			rev: 2, // a rollback would take revision 1 for the key's first version
+		}
 		_, err = p.do(ctx, expired.request())
 	}
 	if err == nil {
