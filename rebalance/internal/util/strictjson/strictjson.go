@@ -48,7 +48,11 @@ var options = json.JoinOptions(jsonv1.DefaultOptionsV1(), jsonv1.ReportErrorsWit
 // Decode decodes the only JSON value in r. It returns [io.EOF] if there is none.
 func Decode(r io.Reader, into any) error {
 	in := jsontext.NewDecoder(r, options)
-	if err := json.UnmarshalDecode(in, into); err != nil {
+	value, err := in.ReadValue() // all of it, so that a reader's limit of size comes before any other error
+	if err != nil {
+		return err
+	}
+	if err := json.Unmarshal(value, into, options); err != nil {
 		return explain(err)
 	}
 	if _, err := in.ReadToken(); !errors.Is(err, io.EOF) {
