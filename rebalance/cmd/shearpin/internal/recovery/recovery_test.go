@@ -338,8 +338,12 @@ func TestFencedCopiesAreRecoveredAsActives(t *testing.T) {
 			c.outdate()
 			<-time.After(5 * time.Second)
 			before := c.forecast()
-			c.net.Stall("n0", "n1:11210", true)
-			c.net.Stall("n0", "n2:11210", true)
+			for _, lost := range []string{"n1", "n2"} {
+				for _, port := range []string{":11210", ":11220"} {
+					c.net.Stall("n0", lost+port, true)
+					c.net.Stall(lost, "n0"+port, true)
+				}
+			}
 			require.NoError(t, c.manager.Close(t.Context()))
 			<-time.After(10 * time.Second)
 			engine, err := kv.Connect(t.Context(), kv.Endpoint{Node: "n0", Addr: "n0:11210", Dial: c.config.Dial}, "orders")
