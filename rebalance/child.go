@@ -136,7 +136,7 @@ func (m *managerChild) open(ctx context.Context, parent *actors.Context) (*Clust
 		return nil, err
 	}
 	manager.owner.configured = configured // they still count as evidence of whose store it is
-	manager.reconfigured, m.hasOpened = m.remember, true
+	manager.reconfigured, m.hasOpened = new(m.remember), true
 	return manager, nil
 }
 

@@ -129,8 +129,8 @@ type Cluster struct {
 	// reconfiguring is held by [Cluster.Reconfigure].
 	reconfiguring sync.Mutex
 	// reconfigured gets each configuration that Reconfigure applies, as it was given. It may be
-	// nil.
-	reconfigured func(Config)
+	// nil, and is a pointer so that this type stays comparable.
+	reconfigured *func(Config)
 	// encryption is the current TLS configuration for nodes; nil means plain TCP.
 	encryption atomic.Pointer[func() (*tls.Config, error)]
 	// peers is the current TLS configuration for agents.

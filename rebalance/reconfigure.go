@@ -39,7 +39,7 @@ func (c *Cluster) reconfigure(ctx context.Context, config Config) (restart []str
 		return nil, err
 	}
 	if c.reconfigured != nil {
-		c.reconfigured(given)
+		(*c.reconfigured)(given)
 	}
 	before := c.settings.Swap(settings.Of(&config))
 	if err := c.control.SettingsChanged(ctx); err != nil {

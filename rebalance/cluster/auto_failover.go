@@ -78,8 +78,9 @@ type AutoFailover struct {
 	// Rebuild is nil unless replicas are waiting to be rebuilt, or are being rebuilt.
 	Rebuild *Rebuild `json:"rebuild,omitempty"`
 	// Unfenced lists the nodes whose agents haven't confirmed that their fences are on. Such a node
-	// isn't failed over automatically while it can't be reached: see [RefusedUnfenced].
-	Unfenced []string `json:"unfenced,omitempty"`
+	// isn't failed over automatically while it can't be reached: see [RefusedUnfenced]. It is nil
+	// if there are none, and is a pointer so that this type stays comparable.
+	Unfenced *[]string `json:"unfenced,omitempty"`
 	// Warning has a line for each setting that won't have its expected effect in this cluster. Only
 	// rebalance.Cluster.AutoFailover fills it in; in a [Status], it is always empty.
 	Warning string `json:"warning,omitempty"`

@@ -55,7 +55,7 @@ func (c *maintenanceOffCommand) run(s streams) int {
 		}
 		return window, err
 	}, (*console.Console).Maintenance)
-	for _, node := range auto.Unfenced {
+	for _, node := range *cmp.Or(auto.Unfenced, new([]string)) {
 		fmt.Fprintf(s.err, "warning: the agent of %s hasn't confirmed that the window has ended, so it won't fence its node. "+
 			"While it can't be reached, %[1]s isn't failed over automatically before the window's planned end\n", printable.Line(node))
 	}

@@ -179,7 +179,10 @@ func (s *Service) Status() cluster.AutoFailover {
 		return cluster.AutoFailover{Mode: auto.Mode}
 	}
 	healing := s.Members.Latest().Healing
-	auto.Decision, auto.Count, auto.Unfenced = s.decision.Load(), healing.Count, s.Fences.Unfenced()
+	auto.Decision, auto.Count = s.decision.Load(), healing.Count
+	if unfenced := s.Fences.Unfenced(); len(unfenced) > 0 {
+		auto.Unfenced = &unfenced
+	}
 	f := facts{Settings: auto.AutoFailoverSettings, Healing: healing, Dates: s.latestDecision().Dates.next(&healing, time.Now())}
 	if at := f.rebuildAt(); !at.IsZero() {
 		run := s.Snapshot().Running

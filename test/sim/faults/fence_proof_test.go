@@ -30,7 +30,7 @@ func TestANodeThatMissedTheEndOfAWindowIsOnlyFailedOverAtItsPlannedEnd(t *testin
 		_, err := w.manager.StartMaintenance(t.Context(), 2*time.Minute, "")
 		require.NoError(t, err)
 		w.steps("wait 2s, cut n1, maintenance off")
-		assert.Equal(t, []string{"n1"}, w.manager.AutoFailover().Unfenced)
+		assert.Equal(t, &[]string{"n1"}, w.manager.AutoFailover().Unfenced)
 		w.steps("wait 30s, stop-manager, start-manager, wait 1m")
 		assert.Equal(t, rebalance.RefusedUnfenced, w.refusal(), "the next leader knows it too")
 		require.Empty(t, w.failedOverNodes())
