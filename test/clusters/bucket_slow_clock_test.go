@@ -201,7 +201,8 @@ func TestANewBucketGetsNoActiveOnANodeWithASlowClock(t *testing.T) {
 		require.NoError(t, s.Cluster.CreateBucket(s.Ctx, rebalance.BucketConfig{Name: "carts", VBuckets: 16, Replicas: 1}))
 		assert.Zero(t, s.status().Buckets[0].Map.Nodes["n1"].Active)
 
-		require.ErrorIs(t, s.Cluster.CreateBucket(s.Ctx, rebalance.BucketConfig{Name: "logs", VBuckets: 16}), rebalance.ErrWrongCopy)
+		unreplicated := rebalance.BucketConfig{Name: "logs", VBuckets: 16, NoReplicas: true}
+		require.ErrorIs(t, s.Cluster.CreateBucket(s.Ctx, unreplicated), rebalance.ErrWrongCopy)
 		logs := s.status().Buckets[1]
 		assert.Len(t, logs.Held, logs.Map.Nodes["n1"].Active, "without a replica, they wait for the clock")
 		s.correct()
