@@ -226,8 +226,8 @@ func (r *Run) Stop(ctx context.Context) error { return r.start().Stop(ctx) }
 // error.
 //
 // A pause lasts until [Run.Resume] is called or the rebalance ends: a paused rebalance can still be
-// stopped, or fail. The janitor does not run during a pause. Pause fails with [ErrNotRunning] if
-// the rebalance has ended or is being stopped.
+// stopped, or fail. If it fails, its retry begins paused. The janitor does not run during a pause.
+// Pause fails with [ErrNotRunning] if the rebalance has ended or is being stopped.
 func (r *Run) Pause(ctx context.Context) error {
 	return r.start().Steer(ctx, rebalancer.PauseMoves{Paused: true})
 }

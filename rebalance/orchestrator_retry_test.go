@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/shearpin/shearpin/actors/actortest"
+	"github.com/shearpin/shearpin/dcp"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
 	"github.com/shearpin/shearpin/rebalance/internal/planner"
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
@@ -80,6 +81,31 @@ func TestFailedRebalanceIsRetried(t *testing.T) {
 		assert.Nil(t, fc.pending())
 		assert.True(t, fc.chains().Balanced(request.Keep...))
 		fc.requireServed()
+	})
+}
+
+func TestARetryKeepsThePauseUntilItIsResumed(t *testing.T) {
+	inRetryingCluster(t, RetryConfig{After: time.Minute, MaxAttempts: 3}, func(t *testing.T, fc *fakeCluster) {
+		fc.failTakeovers()
+		run, before := fc.start(), fc.chains()
+		require.NoError(t, run.Pause(t.Context()))
+		for range 2 {
+			actortest.Elapse(time.Second)
+			fc.cluster.ReplicationEvents().Publish(dcp.ReplicationCrashed{
+				Bucket: "orders", Producer: "n1", Consumer: "n2", Reason: &dcp.CrashError{Role: dcp.RoleConsumer, Err: errInjected},
+			})
+			actortest.Elapse(2 * time.Minute)
+			state, err := fc.cluster.State(t.Context())
+			require.NoError(t, err)
+			require.Equal(t, Paused, state)
+			assert.Equal(t, before, fc.chains())
+		}
+		require.NoError(t, fc.cluster.CurrentRun().Resume(t.Context()))
+		actortest.Elapse(10 * time.Second)
+		require.Equal(t, RetryPending, fc.pending().State, "a takeover has failed")
+		fc.world.setGate(nil)
+		actortest.Elapse(2 * time.Minute)
+		assert.True(t, fc.chains().Balanced(request.Keep...), "the last retry wasn't paused")
 	})
 }
 

@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/shearpin/shearpin/actors/actortest"
+	"github.com/shearpin/shearpin/dcp"
 	"github.com/shearpin/shearpin/dcp/kvnode"
 	"github.com/shearpin/shearpin/dcp/kvnode/fault"
 	"github.com/shearpin/shearpin/dcp/mcbp"
@@ -211,5 +212,21 @@ func TestACallerCannotPassForTheManager(t *testing.T) {
 
 		require.NoError(t, w.Rebalance(rebalance.Request{Who: "automatic failback"}).Err)
 		w.await("the reset of the count", w.isWhole)
+	})
+}
+
+func TestAPausedRebuildThatFailsIsRepeatedPaused(t *testing.T) {
+	withUnevenBuckets(t, func(t *testing.T, w *unevenBuckets) {
+		rebuild, speedUp := w.slowRebuild(cluster.Never)
+		require.NoError(t, rebuild.Pause(w.Ctx))
+		w.Cluster.ReplicationEvents().Publish(dcp.ReplicationCrashed{
+			Bucket: "orders", Producer: "n1", Consumer: "n2", Reason: &dcp.CrashError{Role: dcp.RoleConsumer, Err: os.ErrClosed},
+		})
+		require.Equal(t, rebalance.Failed, w.reportOf(rebuild).Outcome)
+		speedUp()
+		actortest.Elapse(time.Minute)
+		require.False(t, w.hasReplicas("orders"))
+		require.NoError(t, w.nextRun().Resume(w.Ctx))
+		w.await("the replicas", func() bool { return w.hasReplicas("orders") })
 	})
 }

@@ -167,7 +167,7 @@ func (s *step) String() string {
 // if a more urgent step has been, or if it has to wait. If a step that only [Service.Reconcile] can
 // start isn't chosen, Reconcile's reply mentions it.
 func (d *decision) offer(s *step) (isChosen bool) {
-	s.basis = d.facts
+	s.basis, s.order.Paused = d.facts, d.memory.failures[s.subject()].isPaused
 	isReady := d.memory.running[s.kind] == nil && d.obstacle(s) == nil && !d.At.Before(d.memory.retryAt(s))
 	isHeldUp := (d.Unsettled && s.kind.isAutomatic()) || (d.awaitsStop && !s.kind.isForStop())
 	if d.step == nil && isReady && !isHeldUp {

@@ -75,6 +75,9 @@ type failure struct {
 	rounds int
 	// retry is when the next round may begin.
 	retry time.Time
+	// isPaused means that an operator had paused the step's rebalance when it failed. The next
+	// attempt then begins paused.
+	isPaused bool
 	round
 }
 
@@ -190,6 +193,15 @@ func (m *memory) handleEnd(s *step, err error, hasRun bool, now time.Time) {
 			last.buckets = slices.Clone(last.buckets)
 			m.failures[subject{returnStep, name}] = last
 		}
+	}
+}
+
+// keepPause records whether the rebalance of a [step] has failed during a pause. It follows
+// [memory.handleEnd].
+func (m *memory) keepPause(s *step, isPaused bool) {
+	if last, hasFailed := m.failures[s.subject()]; hasFailed {
+		last.isPaused = isPaused
+		m.failures[s.subject()] = last
 	}
 }
 

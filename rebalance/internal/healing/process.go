@@ -86,8 +86,9 @@ type (
 	// runEnded means that the rebalance of a step has ended. Its report is nil if the orchestrator
 	// has died.
 	runEnded struct {
-		step   *step
-		report *cluster.Report
+		step      *step
+		report    *cluster.Report
+		wasPaused bool
 	}
 	// edited reports the result of writing queued changes of [catalog.Healing] to the store. Its
 	// edits field is the number of changes in that write.
@@ -150,6 +151,7 @@ func (p *process) HandleInfo(c *actors.Context, msg any) error {
 			err = resultOf(m.report)
 		}
 		p.endStep(c, m.step, m.report, err)
+		p.memory.keepPause(m.step, m.wasPaused && m.report != nil && m.report.Outcome == cluster.Failed)
 	case releaseEnded:
 		m.progress.handle(m.event)
 	case survey:
@@ -311,7 +313,7 @@ func (p *process) handleStepTaken(c *actors.Context, m stepTaken) {
 	} else {
 		c.Go(func(ctx context.Context) any {
 			report, _ := m.run.Wait(ctx) // the supervisor reports why the orchestrator has died
-			return runEnded{m.step, report}
+			return runEnded{m.step, report, m.run.IsPaused()}
 		})
 	}
 	if !m.step.kind.isAutomatic() {

@@ -119,6 +119,7 @@ func (s *Service) prepareReturn(ctx context.Context, next *step) (order rebalanc
 		return order, err
 	}
 	order = f.returnOrder(next.nodes, next.order.Buckets)
+	order.Paused = next.order.Paused
 	if err := s.Planner.CheckRoom(ctx, order.Request); err != nil {
 		return order, err
 	}

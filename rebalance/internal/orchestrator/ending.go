@@ -164,6 +164,7 @@ func (o *orchestrator) announceEnd(c *actors.Context, report cluster.Report) {
 	o.run.state.End(&report)
 	o.logEnd(report)
 	request := o.run.order
+	request.Paused = o.run.IsPaused()
 	o.run = nil
 	o.perform(c, o.machine.handleRebalanceEnd(report.ID, report.Outcome))
 	if request.Kind.Resumes() {

@@ -192,6 +192,7 @@ func (o *orchestrator) start(c *actors.Context, caller int, run *runningRebalanc
 	if accepted {
 		run.started, run.state.Keep = c.Clock().Now(), run.order.Keep
 		run.kind = run.order.Kind
+		run.isPaused.Store(run.order.Paused)
 		run.origin = cluster.Origin{Who: run.order.Who, Reason: run.order.Reason}
 		if run.order.Plan != nil {
 			run.state.Keep = planner.NodeNames(run.order.Plan)
@@ -200,6 +201,9 @@ func (o *orchestrator) start(c *actors.Context, caller int, run *runningRebalanc
 		o.performRetry(c, o.retry.handleStarted(run.id))
 	}
 	o.perform(c, effects)
+	if accepted && run.order.Paused {
+		o.perform(c, o.machine.control(o.callers.newID(), run.id, rebalancer.PauseMoves{Paused: true}))
+	}
 	return accepted
 }
 
@@ -417,6 +421,9 @@ func (o *orchestrator) perform(c *actors.Context, effects []orchestratorEffect) 
 			c.SendAfter(o.Limits.Stop, stopOverdue{e.Run})
 		case controlRebalance:
 			o.log.Info("rebalance_steered", "rebalance_id", o.run.id, "order", e.Command.String())
+			if pause, ok := e.Command.(rebalancer.PauseMoves); ok {
+				o.run.isPaused.Store(pause.Paused)
+			}
 			c.Request(o.run.pid, controlBackstop, e.Command, e)
 		case killRebalance:
 			c.Exit(o.run.pid, actors.Killed)

@@ -85,8 +85,6 @@ func (o *orchestrator) startRetry(c *actors.Context, op retryOperation) {
 	o.retry.recordRetry(run.id)
 	if !o.start(c, o.callers.newID(), run) {
 		o.performRetry(c, o.retry.handleRefusal())
-	} else if run.order.Paused {
-		o.perform(c, o.machine.control(o.callers.newID(), run.id, rebalancer.PauseMoves{Paused: true}))
 	}
 }
 

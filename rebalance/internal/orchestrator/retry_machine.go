@@ -102,7 +102,8 @@ func newRetryMachine(config cluster.RetryConfig) *retryMachine {
 	return &retryMachine{config: config, state: cluster.RetryNotPending}
 }
 
-// handleRebalanceEnd handles the end of a rebalance.
+// handleRebalanceEnd handles the end of a rebalance. If the request says that the rebalance was
+// paused when it failed, its retry begins paused.
 func (m *retryMachine) handleRebalanceEnd(
 	run string, outcome cluster.Outcome, request rebalancer.Order, kind cluster.RebalanceType,
 ) []retryEffect {
@@ -122,6 +123,7 @@ func (m *retryMachine) handleRebalanceEnd(
 	if m.wanted.Attempts >= m.config.MaxAttempts {
 		return m.drop(retryExhausted)
 	}
+	m.wanted.Request.Paused = request.Paused // the operator may have paused or resumed the retry
 	return m.schedule()
 }
 
@@ -162,7 +164,7 @@ func (m *retryMachine) handleCheck(check retryCheck, err error) []retryEffect {
 		m.wanted.Attempts++
 	}
 	now := m.wanted
-	m.wanted.Interrupted, m.wanted.Request.Paused = false, false // these only applied to the interrupted rebalance
+	m.wanted.Interrupted = false // any further retry follows a failure
 	return []retryEffect{startRetry{now}}
 }
 

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"iter"
+	"sync/atomic"
 	"time"
 
 	"github.com/shearpin/shearpin/actors"
@@ -26,6 +27,7 @@ type Run struct {
 	kind         rebalancer.Kind // set before the handle is shared
 	warning      string          // set before the handle is shared
 	parts        *Parts
+	isPaused     atomic.Bool
 }
 
 // RunEvent reports the start or the end of a rebalance, together with the kind of the rebalance.
@@ -44,6 +46,9 @@ func (r *Run) Warning() string { return r.warning }
 
 // Started is when the rebalance was accepted.
 func (r *Run) Started() time.Time { return r.started }
+
+// IsPaused reports whether the rebalance is paused, or was paused when it ended.
+func (r *Run) IsPaused() bool { return r.isPaused.Load() }
 
 // ID returns the ID of the rebalance, which appears in its report and in all its log lines.
 func (r *Run) ID() string { return r.id }
