@@ -4,9 +4,9 @@ import (
 	"context"
 	"errors"
 	"slices"
-	"strings"
 
 	"github.com/shearpin/shearpin/rebalance/internal/mirror"
+	"github.com/shearpin/shearpin/rebalance/internal/record"
 	"github.com/shearpin/shearpin/rebalance/internal/remote"
 	"github.com/shearpin/shearpin/rebalance/store"
 )
@@ -38,11 +38,11 @@ func (c *Cluster) memberAgents() map[string]mirror.Agent {
 // followRecords implements [mirror.Options].Replaced.
 func (c *Cluster) followRecords(ctx context.Context, keys []string) (err error) {
 	for _, key := range keys {
-		if bucket, ok := strings.CutPrefix(key, mirror.FindingsPrefix); ok {
+		if bucket, ok := record.Findings.Name(key); ok {
 			c.buckets.Findings.Reload(bucket)
 		}
 	}
-	if slices.Contains(keys, mirror.UsersKey) {
+	if slices.Contains(keys, record.Users.String()) {
 		err = c.users.Load(ctx)
 	}
 	return errors.Join(err, c.nodes.FollowRecords(ctx))

@@ -12,6 +12,7 @@ import (
 
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
+	"github.com/shearpin/shearpin/rebalance/internal/record"
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
@@ -69,7 +70,7 @@ func TestOpenReportsWhyClusterDocumentIsUnreadable(t *testing.T) {
 		memory := store.NewMemory()
 		_, err := store.NewBuckets(t.Context(), memory)
 		require.NoError(t, err)
-		_, err = memory.CompareAndSet(t.Context(), catalog.ClusterKey, []byte(value), 0)
+		_, err = memory.CompareAndSet(t.Context(), record.Cluster.String(), []byte(value), 0)
 		require.NoError(t, err)
 		_, err = Open(t.Context(), Config{Store: memory, Nodes: []Node{fakeNodeNamed(0)}})
 		require.EqualError(t, err, want)

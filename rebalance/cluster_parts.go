@@ -32,6 +32,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/planner"
 	"github.com/shearpin/shearpin/rebalance/internal/publish"
 	"github.com/shearpin/shearpin/rebalance/internal/rebalancer"
+	"github.com/shearpin/shearpin/rebalance/internal/record"
 	"github.com/shearpin/shearpin/rebalance/internal/remote"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/wire"
 	"github.com/shearpin/shearpin/rebalance/internal/scrub"
@@ -292,8 +293,8 @@ func (c *Cluster) newRemote(documents *store.Buckets, local *bucketworker.Pool) 
 
 func (c *Cluster) newUsers() *users.Service {
 	return &users.Service{
-		Stored: catalog.Keep[users.List](c.store, users.Name), Members: c.members, Agents: c.router.Remote, Manager: c.leadership.Manager,
-		Removed: catalog.Keep[[]string](c.store, users.RemovedKey), Send: c.commands.Send,
+		Stored: catalog.Keep[users.List](c.store, record.Users), Members: c.members, Agents: c.router.Remote, Manager: c.leadership.Manager,
+		Removed: catalog.Keep[[]string](c.store, record.RemovedUsers), Send: c.commands.Send,
 		Health: c.health, Mirror: c.mirror, Log: c.log.With("part", users.Name),
 		Delivered: func() {
 			if c.management != nil {

@@ -20,6 +20,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
 	"github.com/shearpin/shearpin/rebalance/internal/janitor"
 	"github.com/shearpin/shearpin/rebalance/internal/orchestrator"
+	"github.com/shearpin/shearpin/rebalance/internal/record"
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/supervisor"
@@ -31,9 +32,9 @@ func TestAStoreWithUnknownServersCanBeOpened(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		fc := newFakeCluster(t, 3)
 		fc.close()
-		_, revision, err := fc.store.Get(t.Context(), catalog.ClusterKey)
+		_, revision, err := fc.store.Get(t.Context(), record.Cluster.String())
 		require.NoError(t, err)
-		require.NoError(t, fc.store.Delete(t.Context(), catalog.ClusterKey, revision), "who its servers are is forgotten")
+		require.NoError(t, fc.store.Delete(t.Context(), record.Cluster.String(), revision), "who its servers are is forgotten")
 		config, err := settings.Check(Config{Store: fc.store, Nodes: []Node{fakeNodeNamed(0)}})
 		require.NoError(t, err)
 		buckets, err := store.NewBuckets(t.Context(), fc.store)

@@ -11,10 +11,11 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"strconv"
 
 	"golang.org/x/text/encoding/unicode"
 	"golang.org/x/text/transform"
+
+	"github.com/shearpin/shearpin/rebalance/internal/record"
 )
 
 // backupVersion is the version of the backup format: JSON lines, first a backupHead, then the
@@ -96,51 +97,48 @@ func Restore(ctx context.Context, r io.Reader, s Store) error {
 	if err != nil {
 		return err
 	}
-	copied, _, err := copiedVersions(ctx, from)
+	copied, err := copiedVersions(ctx, from)
 	if err != nil {
 		return err
 	}
 	for _, entry := range entries {
-		if name, isBucket := cutBucket(entry.Key); isBucket {
+		if name, isBucket := record.Buckets.Name(entry.Key); isBucket {
 			if _, noted := copied[name]; !noted {
 				copied[name] = Version{old, entry.Revision}
 			}
 		}
 	}
-	epoch, err := readCounter(ctx, from, epochKey)
+	epoch, _, err := counter(from, record.Epoch).Read(ctx)
 	if err != nil {
 		return err
-	}
-	next := nextGeneration(old)
-	versions, err := json.Marshal(copied)
-	if err != nil {
-		return err
-	}
-	changed := map[string][]byte{
-		copiedKey: versions, generationKey: strconv.AppendUint(nil, next, 10),
-		epochKey: strconv.AppendUint(nil, max(epoch.value, firstEpoch(next)), 10), schemaKey: nil,
 	}
 	for _, entry := range entries {
-		if _, replaced := changed[entry.Key]; !replaced {
+		if _, row := record.Find(entry.Key); row.Restore != record.Rewritten {
 			if _, err := s.CompareAndSet(ctx, entry.Key, entry.Value, 0); err != nil {
 				return err
 			}
 		}
 	}
-	for _, key := range []string{copiedKey, generationKey, epochKey} {
-		if _, err := s.CompareAndSet(ctx, key, changed[key], 0); err != nil {
-			return err
-		}
+	if _, err := record.At[map[string]Version](s, record.Copied).Write(ctx, copied, 0); err != nil {
+		return err
+	}
+	next := nextGeneration(old)
+	if _, err := counter(s, record.Generation).Write(ctx, next, 0); err != nil {
+		return err
+	}
+	if _, err := counter(s, record.Epoch).Write(ctx, max(epoch, firstEpoch(next)), 0); err != nil {
+		return err
 	}
 	// Write the schema version last, so that an interrupted restore leaves a store that can't be
 	// opened. Restore refuses such a store too, until [RemoveUnfinished] has emptied it.
-	return writeCounter(ctx, s, schemaKey, format, 0)
+	_, err = counter(s, record.Schema).Write(ctx, format, 0)
+	return err
 }
 
 // RemoveUnfinished empties s if it contains the remains of an interrupted [Restore], so that the
 // restore can be repeated. Otherwise it does nothing.
 func RemoveUnfinished(ctx context.Context, s Store) error {
-	if _, _, err := s.Get(ctx, schemaKey); !errors.Is(err, ErrNotFound) {
+	if _, _, err := s.Get(ctx, record.Schema.String()); !errors.Is(err, ErrNotFound) {
 		return err
 	}
 	entries, err := s.List(ctx, "")

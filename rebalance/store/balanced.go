@@ -2,26 +2,24 @@ package store
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"maps"
 	"slices"
 
+	"github.com/shearpin/shearpin/rebalance/internal/record"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
 // A bucket's past balanced maps are stored outside its document, because the document is rewritten
 // for every move. These maps are written once per rebalance, and only serve as hints when the next
-// rebalance plans its map. So it is harmless if they come from an older copy of the store: at
-// worst, the plan has more moves.
+// rebalance plans its map.
 
-const (
-	balancedPrefix = "balanced/"
-	// maxBalancedMaps is how many past maps are kept for each bucket. Three are enough for the
-	// target of a stopped rebalance, the map from before that rebalance, and a map from before a
-	// failover.
-	maxBalancedMaps = 3
-)
+// maxBalancedMaps is how many past maps are kept for each bucket. Three are enough for the
+// target of a stopped rebalance, the map from before that rebalance, and a map from before a
+// failover.
+const maxBalancedMaps = 3
 
 // balancedDocument is the stored form of a bucket's past balanced maps. In each map, the chains
 // refer to nodes by their index in that map's field Members.
@@ -41,8 +39,12 @@ type balancedStored struct {
 // may be none. Maps that were saved with another UUID belong to an earlier bucket of the same name,
 // and are left out.
 func (b *Buckets) Balanced(ctx context.Context, bucket, uuid string) ([]vbmap.Past, error) {
-	past, _, err := b.readBalanced(ctx, bucket, uuid)
-	return past, err
+	key := record.Balanced.Of(bucket)
+	stored, revision, err := record.At[[]byte](b.store, key).Read(ctx)
+	if err != nil || revision == 0 {
+		return nil, err
+	}
+	return decodeBalanced(key.String(), uuid, stored)
 }
 
 // KeepBalanced saves a balanced map of a bucket, so that a later rebalance can use it as a hint:
@@ -54,18 +56,18 @@ func (b *Buckets) KeepBalanced(ctx context.Context, bucket, uuid string, m vbmap
 	if err := vbmap.Validate(m.Map, vbmap.Rules{}); err != nil {
 		return fmt.Errorf("bucket %q: %w", bucket, err)
 	}
-	for {
-		past, revision, err := b.readBalanced(ctx, bucket, uuid)
-		if _, corrupt := errors.AsType[*CorruptError](err); err != nil && !corrupt {
-			return err
+	key := record.Balanced.Of(bucket)
+	_, _, err := record.At[[]byte](b.store, key).Update(ctx, func(stored *[]byte, _ uint64) (record.Outcome, error) {
+		past, err := decodeBalanced(key.String(), uuid, *stored)
+		if err != nil && !errors.As(err, new(*CorruptError)) { // a missing record counts as corrupt
+			return record.Leave, err
 		}
 		past = slices.DeleteFunc(past, func(other vbmap.Past) bool { return sameNodes(other.Nodes, m.Nodes) })
 		past = slices.Insert(past, 0, m)
-		err = writeJSON(ctx, b.store, balancedPrefix+bucket, encodeBalanced(uuid, past[:min(len(past), maxBalancedMaps)]), revision)
-		if !errors.Is(err, ErrConflict) {
-			return err
-		}
-	}
+		*stored, err = json.Marshal(encodeBalanced(uuid, past[:min(len(past), maxBalancedMaps)]))
+		return record.Put, err
+	})
+	return err
 }
 
 // sameNodes compares the names of nodes, in any order.
@@ -80,17 +82,6 @@ func sameNodes(a, b []vbmap.Node) bool {
 	return maps.Equal(names(a), names(b))
 }
 
-func (b *Buckets) readBalanced(ctx context.Context, bucket, uuid string) ([]vbmap.Past, uint64, error) {
-	key := balancedPrefix + bucket
-	var doc balancedDocument
-	revision, err := readJSON(ctx, b.store, key, &doc)
-	if err != nil || revision == 0 {
-		return nil, revision, err
-	}
-	past, err := decodeBalanced(key, uuid, doc)
-	return past, revision, err
-}
-
 func encodeBalanced(uuid string, past []vbmap.Past) balancedDocument {
 	doc := balancedDocument{Schema: SchemaVersion, UUID: uuid}
 	for _, m := range past {
@@ -102,9 +93,13 @@ func encodeBalanced(uuid string, past []vbmap.Past) balancedDocument {
 	return doc
 }
 
-// decodeBalanced converts doc to the past maps that [Buckets.KeepBalanced] has saved. It returns
-// none if doc has a different UUID, because doc then belongs to an earlier bucket of the same name.
-func decodeBalanced(key, uuid string, doc balancedDocument) ([]vbmap.Past, error) {
+// decodeBalanced returns the past maps that [Buckets.KeepBalanced] has saved. It returns none if
+// the record has a different UUID, because it then belongs to an earlier bucket of the same name.
+func decodeBalanced(key, uuid string, value []byte) ([]vbmap.Past, error) {
+	doc, err := record.Decode[balancedDocument](key, value)
+	if err != nil {
+		return nil, err
+	}
 	if doc.Schema != SchemaVersion {
 		return nil, &SchemaError{Key: key, Found: doc.Schema}
 	}

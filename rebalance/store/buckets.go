@@ -7,27 +7,8 @@ import (
 	"strings"
 	"sync"
 
+	"github.com/shearpin/shearpin/rebalance/internal/record"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
-)
-
-const (
-	// schemaKey holds the schema version of the whole store.
-	//
-	// Replacing the store with an older copy may lower the version. That is harmless, because the
-	// store is migrated again when it is opened.
-	schemaKey = "schema"
-	// epochKey holds the last epoch that [Buckets.NextEpoch] has allocated.
-	//
-	// If the store is replaced with an older copy, the agents may already have seen higher epochs
-	// than this. So [Restore] makes the counter jump ahead: see [firstEpoch]. So does
-	// [Buckets.Renew], which the manager calls when it rebuilds a bucket's records from the nodes.
-	epochKey     = "epoch"
-	bucketPrefix = "buckets/"
-	// fillingKey exists while a new store is being filled with the nodes and buckets from the
-	// configuration: see [SetFilling]. The key may reappear if the store is replaced with an older
-	// copy of itself. That does no harm, because the manager only adds the configured nodes and
-	// buckets that are missing.
-	fillingKey = "filling"
 )
 
 // Buckets gives typed access to a [Store]: bucket documents and epochs. Safe for concurrent use,
@@ -57,12 +38,12 @@ func NewBuckets(ctx context.Context, s Store) (*Buckets, error) {
 // case if no manager has ever managed a bucket in the store, or if [SetFilling] has recorded that
 // some of the initial buckets may be missing.
 func Untouched(ctx context.Context, s Store) (bool, error) {
-	filling, err := readCounter(ctx, s, fillingKey)
-	if err != nil || filling.revision > 0 {
+	_, filling, err := counter(s, record.Filling).Read(ctx)
+	if err != nil || filling > 0 {
 		return err == nil, err
 	}
-	epoch, err := readCounter(ctx, s, epochKey)
-	return err == nil && epoch.revision == 0, err
+	_, revision, err := counter(s, record.Epoch).Read(ctx)
+	return err == nil && revision == 0, err
 }
 
 // SetFilling records whether the initial buckets from a configuration are still being created.
@@ -71,24 +52,29 @@ func SetFilling(ctx context.Context, s Store, filling bool) error {
 	if err := checkSchema(ctx, s); err != nil {
 		return err
 	}
-	count, err := readCounter(ctx, s, fillingKey)
-	switch {
-	case err != nil:
-	case filling && count.revision == 0:
-		_, err = s.CompareAndSet(ctx, fillingKey, []byte("1"), 0)
-	case !filling && count.revision > 0:
-		err = s.Delete(ctx, fillingKey, count.revision)
+	if filling {
+		return raiseCounter(ctx, s, record.Filling, 1)
 	}
-	return err
+	return counter(s, record.Filling).Delete(ctx)
 }
-
-// cutBucket extracts the bucket's name from the key of a bucket document.
-func cutBucket(key string) (name string, ok bool) { return strings.CutPrefix(key, bucketPrefix) }
 
 // Create stores a new bucket and returns it with its revision. If the bucket already exists, the
 // error is [ErrConflict].
 func (b *Buckets) Create(ctx context.Context, doc BucketDoc) (BucketDoc, error) {
-	return b.write(ctx, doc.Clone(), 0)
+	doc = doc.Clone()
+	value, err := doc.stored()
+	if err == nil {
+		doc.Revision, err = b.record(doc.Name).Write(ctx, value, 0)
+	}
+	if err != nil {
+		return BucketDoc{}, fmt.Errorf("bucket %q: %w", doc.Name, err)
+	}
+	return doc, nil
+}
+
+// record returns a bucket's document in its stored form, because [documentCache] does the decoding.
+func (b *Buckets) record(bucket string) record.Record[[]byte] {
+	return record.At[[]byte](b.store, record.Buckets.Of(bucket))
 }
 
 // Get returns a bucket, or [ErrNotFound].
@@ -100,20 +86,26 @@ func (b *Buckets) Get(ctx context.Context, bucket string) (BucketDoc, error) {
 // Look is like [Buckets.Get], but cheaper because it does not copy the maps. The caller must not
 // modify the document.
 func (b *Buckets) Look(ctx context.Context, bucket string) (BucketDoc, error) {
-	key := bucketPrefix + bucket
-	value, revision, err := b.store.Get(ctx, key)
-	if errors.Is(err, ErrNotFound) {
-		b.documents.forget(key)
-	}
+	value, revision, err := b.record(bucket).Read(ctx)
 	if err != nil {
 		return BucketDoc{}, fmt.Errorf("bucket %q: %w", bucket, err)
+	}
+	return b.decode(bucket, value, revision)
+}
+
+// decode returns the document in a bucket's record, or [ErrNotFound].
+func (b *Buckets) decode(bucket string, value []byte, revision uint64) (BucketDoc, error) {
+	key := record.Buckets.Of(bucket).String()
+	if revision == 0 {
+		b.documents.forget(key)
+		return BucketDoc{}, fmt.Errorf("bucket %q: %w", bucket, ErrNotFound)
 	}
 	return b.documents.decode(key, value, revision)
 }
 
 // List returns all buckets, sorted by name.
 func (b *Buckets) List(ctx context.Context) ([]BucketDoc, error) {
-	entries, err := b.store.List(ctx, bucketPrefix)
+	entries, err := b.store.List(ctx, record.Buckets.Prefix())
 	if err != nil {
 		return nil, err
 	}
@@ -131,13 +123,13 @@ func (b *Buckets) List(ctx context.Context) ([]BucketDoc, error) {
 // Delete deletes a bucket if it has not changed since doc was read; otherwise the error is
 // [ErrConflict].
 func (b *Buckets) Delete(ctx context.Context, doc BucketDoc) error {
-	return b.store.Delete(ctx, bucketPrefix+doc.Name, doc.Revision)
+	return b.store.Delete(ctx, record.Buckets.Of(doc.Name).String(), doc.Revision)
 }
 
 // Watch reports changes of a bucket. Call Get after each change; a slow receiver may miss
 // intermediate changes, as described at [Store.Watch].
 func (b *Buckets) Watch(ctx context.Context, bucket string) (<-chan Change, error) {
-	return b.store.Watch(ctx, bucketPrefix+bucket)
+	return b.store.Watch(ctx, record.Buckets.Of(bucket).String())
 }
 
 // Update changes a bucket: edit gets the current document and modifies it. If the bucket is changed
@@ -153,20 +145,27 @@ func (b *Buckets) Update(ctx context.Context, bucket string, edit func(doc *Buck
 // update is like Update, but doesn't copy the document's maps. They are shared with other callers,
 // so edit must replace them instead of modifying them.
 func (b *Buckets) update(ctx context.Context, bucket string, edit func(doc *BucketDoc) error) (BucketDoc, error) {
-	for {
-		doc, err := b.Look(ctx, bucket)
-		if err != nil {
-			return BucketDoc{}, err
+	var doc BucketDoc
+	var refusal error // it is returned as it is
+	_, revision, err := b.record(bucket).Update(ctx, func(value *[]byte, revision uint64) (_ record.Outcome, err error) {
+		if doc, refusal = b.decode(bucket, *value, revision); refusal == nil {
+			refusal = edit(&doc)
 		}
-		revision := doc.Revision
-		if err := edit(&doc); err != nil {
-			return BucketDoc{}, err
+		if refusal != nil {
+			return record.Leave, refusal
 		}
 		doc.Name = bucket
-		if doc, err = b.write(ctx, doc, revision); !errors.Is(err, ErrConflict) {
-			return doc, err
-		}
+		*value, err = doc.stored()
+		return record.Put, err
+	})
+	if refusal != nil {
+		return BucketDoc{}, refusal
 	}
+	if err != nil {
+		return BucketDoc{}, fmt.Errorf("bucket %q: %w", bucket, err)
+	}
+	doc.Revision = revision
+	return doc, nil
 }
 
 // SetTarget sets a bucket's fast-forward map, which is the map that a rebalance is working towards.
@@ -214,20 +213,13 @@ func (d *BucketDoc) claim(epoch uint64) error {
 	return nil
 }
 
-func (b *Buckets) write(ctx context.Context, doc BucketDoc, expected uint64) (BucketDoc, error) {
-	if err := doc.validate(); err != nil {
-		return BucketDoc{}, fmt.Errorf("bucket %q: %w", doc.Name, err)
+// stored checks the document, and returns its stored form.
+func (d *BucketDoc) stored() ([]byte, error) {
+	if err := d.validate(); err != nil {
+		return nil, err
 	}
-	if strings.Contains(doc.Name, "/") {
-		return BucketDoc{}, fmt.Errorf("bucket %q: the name must not contain a slash", doc.Name)
+	if strings.Contains(d.Name, "/") {
+		return nil, errors.New("the name must not contain a slash")
 	}
-	value, err := encode(doc)
-	if err != nil {
-		return BucketDoc{}, fmt.Errorf("bucket %q: %w", doc.Name, err)
-	}
-	doc.Revision, err = b.store.CompareAndSet(ctx, bucketPrefix+doc.Name, value, expected)
-	if err != nil {
-		return BucketDoc{}, fmt.Errorf("bucket %q: %w", doc.Name, err)
-	}
-	return doc, nil
+	return encode(*d)
 }

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/shearpin/shearpin/rebalance/internal/record"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
@@ -187,7 +188,7 @@ func (b *Buckets) writeBatch(ctx context.Context, bucket string, queue *commitQu
 	}
 	if err == nil {
 		queue.nextWrite = time.Now().Add(b.pauseAfter(time.Since(began), doc.VBuckets))
-		b.documents.keep(bucketPrefix+bucket, doc)
+		b.documents.keep(record.Buckets.Of(bucket).String(), doc)
 	}
 	for _, c := range batch {
 		if err != nil && !errors.Is(err, errNothingToWrite) {

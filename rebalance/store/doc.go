@@ -22,7 +22,7 @@
 //
 // A store may be replaced with an older copy of itself while its cluster carries on. That copy is
 // either restored from a backup with [Restore], which marks it as possibly outdated, or it is a
-// plain copy, such as a copied file, which has no such mark. The definition of each kind of record
-// says what happens if the record comes from an older copy. If you add a kind of record, document
-// that too.
+// plain copy, such as a copied file, which has no such mark. The table in
+// rebalance/internal/record/table.go lists all records, and says what happens to each if it comes
+// from an older copy.
 package store

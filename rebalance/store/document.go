@@ -8,6 +8,7 @@ import (
 	"strconv"
 	"sync"
 
+	"github.com/shearpin/shearpin/rebalance/internal/record"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
@@ -105,17 +106,9 @@ func (d BucketDoc) validate() error {
 	return nil
 }
 
-// CorruptError means that a document or a file is unreadable.
-type CorruptError struct {
-	Key string
-	Err error
-}
-
-func (e *CorruptError) Error() string {
-	return fmt.Sprintf("store: %q cannot be read: %v", e.Key, e.Err)
-}
-
-func (e *CorruptError) Unwrap() error { return e.Err }
+// CorruptError means that a document or a file is unreadable. Its field Key says which, and it
+// wraps the cause, which is in its field Err.
+type CorruptError = record.CorruptError
 
 // document is the JSON form of a [BucketDoc]. To save space, its chains hold indexes into the Nodes
 // field instead of names, with -1 for an empty slot.

@@ -4,6 +4,8 @@ import (
 	"context"
 	"slices"
 	"sync"
+
+	"github.com/shearpin/shearpin/rebalance/internal/record"
 )
 
 // epochQueue lets concurrent calls of [Buckets.NextEpoch] share one write to the epoch counter.
@@ -36,7 +38,7 @@ func (b *Buckets) NextEpoch(ctx context.Context) (uint64, error) {
 		return <-allocated, nil
 	}
 	batch := q.callers()
-	last, err := b.add(ctx, epochKey, uint64(len(batch)))
+	last, err := b.add(ctx, record.Epoch, uint64(len(batch)))
 	if err != nil {
 		return 0, err // the other callers make their own attempts
 	}

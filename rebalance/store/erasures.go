@@ -2,16 +2,15 @@ package store
 
 import (
 	"context"
-	"errors"
 	"slices"
 	"time"
+
+	"github.com/shearpin/shearpin/rebalance/internal/record"
 )
 
 // When a bucket is flushed or deleted, some of its copies may be on nodes that are down. So the
 // manager first records which nodes have to delete their copies. Without that record, the documents
 // could come back if the manager dies half-way, or when such a node returns.
-
-const erasuresKey = "erasures"
 
 // Erasure is a flush or deletion of a bucket that some nodes still have to carry out.
 //
@@ -55,34 +54,32 @@ type erasuresDocument struct {
 
 // Erasures returns all incomplete erasures, oldest first.
 func (b *Buckets) Erasures(ctx context.Context) ([]Erasure, error) {
-	doc, _, err := b.erasures(ctx)
-	return doc.Erasures, err
+	doc, revision, err := record.At[erasuresDocument](b.store, record.Erasures).Read(ctx)
+	if err != nil {
+		return nil, err
+	}
+	return doc.Erasures, doc.checkSchema(revision)
 }
 
-func (b *Buckets) erasures(ctx context.Context) (doc erasuresDocument, revision uint64, err error) {
-	revision, err = readJSON(ctx, b.store, erasuresKey, &doc)
-	switch {
-	case err != nil:
-	case revision == 0:
-		doc.Schema = SchemaVersion
-	case doc.Schema != SchemaVersion:
-		err = &SchemaError{Key: erasuresKey, Found: doc.Schema}
+func (d erasuresDocument) checkSchema(revision uint64) error {
+	if revision != 0 && d.Schema != SchemaVersion {
+		return &SchemaError{Key: record.Erasures.String(), Found: d.Schema}
 	}
-	return doc, revision, err
+	return nil
 }
 
 // ChangeErasures calls edit with the list of incomplete erasures. It takes the list that edit
 // returns, removes the erasures whose Nodes field is empty, and stores and returns the result. If
 // the stored list is changed concurrently, edit is called again with the new list.
 func (b *Buckets) ChangeErasures(ctx context.Context, edit func([]Erasure) []Erasure) ([]Erasure, error) {
-	for {
-		doc, revision, err := b.erasures(ctx)
-		if err != nil {
-			return nil, err
+	stored := record.At[erasuresDocument](b.store, record.Erasures)
+	doc, _, err := stored.Update(ctx, func(doc *erasuresDocument, revision uint64) (record.Outcome, error) {
+		if err := doc.checkSchema(revision); err != nil {
+			return record.Leave, err
 		}
+		doc.Schema = SchemaVersion
 		doc.Erasures = slices.DeleteFunc(edit(doc.Erasures), func(e Erasure) bool { return len(e.Nodes) == 0 })
-		if err := writeJSON(ctx, b.store, erasuresKey, doc, revision); !errors.Is(err, ErrConflict) {
-			return doc.Erasures, err
-		}
-	}
+		return record.Put, nil
+	})
+	return doc.Erasures, err
 }

@@ -2,33 +2,18 @@ package store
 
 import (
 	"context"
-	"errors"
 	"maps"
 	"time"
+
+	"github.com/shearpin/shearpin/rebalance/internal/record"
 )
 
 // Clients and nodes identify a map by its version: a generation, and the revision of the bucket's
 // document. Revisions only increase during the life of a store. A restored store may resume from a
 // lower revision, so it gets a new, higher generation.
 
-const (
-	// generationKey holds the store's generation. This number is the first part of every map's
-	// [Version], and is raised after a restore so that new maps outrank all earlier ones.
-	//
-	// An older copy of the store doesn't know which generations were used after it was made. So
-	// [nextGeneration] derives a new one from the current time, and [Buckets.Renew] also makes it
-	// exceed the generation of the nodes' map.
-	generationKey = "generation"
-	// copiedKey lists the buckets whose records may be outdated, for example because they come from
-	// a backup. The manager must check such a bucket against its nodes before changing it: see
-	// [Buckets.Copied].
-	//
-	// If the store is replaced with an older copy, the list may include a bucket that has already
-	// been checked. That is harmless, because the manager just checks it again.
-	copiedKey = "copied"
-	// firstGeneration is the generation of a store that was never restored.
-	firstGeneration = 1
-)
+// firstGeneration is the generation of a store that was never restored.
+const firstGeneration = 1
 
 // Version is the version of a map that has been published to nodes and clients. Revision is the
 // revision of the bucket's document in the store. Generation increases when the store is restored
@@ -49,8 +34,8 @@ func (v Version) Newer(other Version) bool {
 func (b *Buckets) Generation(ctx context.Context) (uint64, error) { return generation(ctx, b.store) }
 
 func generation(ctx context.Context, s Store) (uint64, error) {
-	found, err := readCounter(ctx, s, generationKey)
-	return max(found.value, firstGeneration), err
+	found, _, err := counter(s, record.Generation).Read(ctx)
+	return max(found, firstGeneration), err
 }
 
 // Copied returns the buckets whose records may be outdated, for example because they come from a
@@ -60,14 +45,15 @@ func generation(ctx context.Context, s Store) (uint64, error) {
 // [Restore] and [Buckets.Renew] put all buckets on the list. The result maps each bucket's name to
 // the version that its map had when the bucket joined the list.
 func (b *Buckets) Copied(ctx context.Context) (map[string]Version, error) {
-	copied, _, err := copiedVersions(ctx, b.store)
-	return copied, err
+	return copiedVersions(ctx, b.store)
 }
 
-func copiedVersions(ctx context.Context, s Store) (copied map[string]Version, revision uint64, err error) {
-	copied = map[string]Version{}
-	revision, err = readJSON(ctx, s, copiedKey, &copied)
-	return copied, revision, err
+func copiedVersions(ctx context.Context, s Store) (map[string]Version, error) {
+	copied, _, err := record.At[map[string]Version](s, record.Copied).Read(ctx)
+	if copied == nil {
+		copied = map[string]Version{}
+	}
+	return copied, err
 }
 
 // Confirm records that no node has a newer map than a bucket's document. That removes the bucket
@@ -77,20 +63,18 @@ func (b *Buckets) Confirm(ctx context.Context, bucket string) error {
 }
 
 func changeCopied(ctx context.Context, s Store, change func(copied map[string]Version)) error {
-	for {
-		copied, revision, err := copiedVersions(ctx, s)
-		if err != nil {
-			return err
+	stored := record.At[map[string]Version](s, record.Copied)
+	_, _, err := stored.Update(ctx, func(copied *map[string]Version, _ uint64) (record.Outcome, error) {
+		next := map[string]Version{}
+		maps.Copy(next, *copied)
+		change(next)
+		if maps.Equal(next, *copied) {
+			return record.Leave, nil
 		}
-		before := maps.Clone(copied)
-		change(copied)
-		if maps.Equal(before, copied) {
-			return nil
-		}
-		if err := writeJSON(ctx, s, copiedKey, copied, revision); !errors.Is(err, ErrConflict) {
-			return err
-		}
-	}
+		*copied = next
+		return record.Put, nil
+	})
+	return err
 }
 
 // Renew prepares a store that may be outdated for further use. It raises the store's generation,
@@ -122,10 +106,10 @@ func (b *Buckets) Renew(ctx context.Context, published uint64) (uint64, error) {
 		return 0, err
 	}
 	next := nextGeneration(max(old, published))
-	if err := raiseCounter(ctx, b.store, epochKey, firstEpoch(next)); err != nil {
+	if err := raiseCounter(ctx, b.store, record.Epoch, firstEpoch(next)); err != nil {
 		return 0, err
 	}
-	return next, raiseCounter(ctx, b.store, generationKey, next)
+	return next, raiseCounter(ctx, b.store, record.Generation, next)
 }
 
 // firstEpoch returns the value to which the epoch counter jumps when the store starts a new

@@ -6,6 +6,8 @@ import (
 	"errors"
 	"fmt"
 	"strings"
+
+	"github.com/shearpin/shearpin/rebalance/internal/record"
 )
 
 // This file has the history of the store's records, so that other code only needs to know their
@@ -59,7 +61,9 @@ func migrate(ctx context.Context, s Store) error {
 }
 
 // raiseFormat runs first, to lock out the releases that would drop what the other migrations add.
-func raiseFormat(ctx context.Context, s Store) error { return raiseCounter(ctx, s, schemaKey, format) }
+func raiseFormat(ctx context.Context, s Store) error {
+	return raiseCounter(ctx, s, record.Schema, format)
+}
 
 // addFailoverKind completes a failover from before 0.9, when only the text in "who" showed that
 // the manager had started it.
@@ -112,7 +116,7 @@ func moveDifferences(ctx context.Context, s Store) error {
 			continue
 		}
 		bucket := strings.TrimPrefix(entry.Key, "scrub/")
-		_, _, err := s.Get(ctx, bucketPrefix+bucket)
+		_, _, err := s.Get(ctx, "buckets/"+bucket)
 		if err == nil {
 			err = writeJSON(ctx, s, "findings/"+bucket, findings, 0)
 		}
@@ -181,11 +185,20 @@ func editRecord(ctx context.Context, s Store, key string, edit func(object) bool
 	if err != nil && !errors.Is(err, ErrNotFound) {
 		return err
 	}
-	record := decodeObject(value)
-	if string(record["schema"]) != "1" || !edit(record) {
+	found := decodeObject(value)
+	if string(found["schema"]) != "1" || !edit(found) {
 		return nil
 	}
-	return writeJSON(ctx, s, key, record, revision)
+	return writeJSON(ctx, s, key, found, revision)
+}
+
+// writeJSON writes a value, if the key has the expected revision.
+func writeJSON(ctx context.Context, s Store, key string, value any, expected uint64) error {
+	text, err := json.Marshal(value)
+	if err == nil {
+		_, err = s.CompareAndSet(ctx, key, text, expected)
+	}
+	return err
 }
 
 // object is a JSON object whose members stay encoded, so that an edit keeps those it doesn't know.

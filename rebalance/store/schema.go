@@ -5,6 +5,8 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+
+	"github.com/shearpin/shearpin/rebalance/internal/record"
 )
 
 // format is the schema version of the whole store. A program refuses a store with a higher one, and
@@ -15,26 +17,26 @@ const format = 7
 var errUnfinished = errors.New("a restore was interrupted: run the restore again")
 
 func checkSchema(ctx context.Context, s Store) error {
-	found, err := readCounter(ctx, s, schemaKey)
+	found, revision, err := counter(s, record.Schema).Read(ctx)
 	switch {
 	case err != nil:
 		return err
-	case found.revision == 0:
+	case revision == 0:
 		entries, err := s.List(ctx, "")
-		hasSchema := slices.ContainsFunc(entries, func(e Entry) bool { return e.Key == schemaKey })
+		hasSchema := slices.ContainsFunc(entries, func(e Entry) bool { return e.Key == record.Schema.String() })
 		if err == nil && len(entries) > 0 && !hasSchema {
-			err = &CorruptError{Key: schemaKey, Err: errUnfinished}
+			err = &CorruptError{Key: record.Schema.String(), Err: errUnfinished}
 		}
 		if err != nil {
 			return err
 		}
-		err = writeCounter(ctx, s, schemaKey, format, 0)
+		_, err = counter(s, record.Schema).Write(ctx, format, 0)
 		if errors.Is(err, ErrConflict) {
 			return checkSchema(ctx, s) // another manager wrote the schema first
 		}
 		return err
-	case found.value < 1 || found.value > format:
-		return &SchemaError{Key: schemaKey, Found: int(min(found.value, 1<<30))}
+	case found < 1 || found > format:
+		return &SchemaError{Key: record.Schema.String(), Found: int(min(found, 1<<30))}
 	}
 	return nil
 }
@@ -48,7 +50,7 @@ type SchemaError struct {
 
 func (e *SchemaError) Error() string {
 	supported := fmt.Sprint(SchemaVersion)
-	if e.Key == schemaKey { // the schema of the whole store
+	if e.Key == record.Schema.String() { // the schema of the whole store
 		supported = fmt.Sprintf("1 to %d", format)
 	}
 	return fmt.Sprintf("store: %q has schema version %d, this program supports %s", e.Key, e.Found, supported)

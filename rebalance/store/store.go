@@ -5,14 +5,16 @@ import (
 	"errors"
 	"fmt"
 	"time"
+
+	"github.com/shearpin/shearpin/rebalance/internal/record"
 )
 
 var (
 	// ErrNotFound means that a key has no value.
-	ErrNotFound = errors.New("does not exist")
+	ErrNotFound = record.ErrNotFound
 	// ErrConflict means that the value has changed since it was read. It comes in a
 	// *[ConflictError].
-	ErrConflict = errors.New("store: changed in the meantime")
+	ErrConflict = record.ErrConflict
 	// ErrTooLarge means that the store can't take a value of this size.
 	ErrTooLarge = errors.New("store: too large")
 	// ErrClosed means that the store is closed.

@@ -17,8 +17,8 @@ import (
 // A store may be replaced with an older copy of itself while the cluster carries on. The agents
 // bring back the records that matter to clients: see package mirror. Most other records are merely
 // out of date. But some would make the manager repeat work that has long ended, or trust something
-// that is no longer true. This file discards or corrects those records. The comment on each
-// record's type says what happens to it.
+// that is no longer true. This file discards or corrects those records. The table in package
+// record says what happens to each.
 //
 // The manager learns that its store may be older in two ways. If the store was restored from a
 // backup, or opened with Supersede, its buckets are marked as unconfirmed, and

@@ -5,15 +5,13 @@ import (
 	"time"
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/record"
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
 // CommandedAutoFailover holds the settings for automatic failover that an operator has made with a
 // command. They override the configured settings until someone changes those. To detect such a
 // change, the field Instead records the configured settings at the time of the command.
-//
-// Restoring the store from a backup may bring back older settings, which then apply again. They
-// can't cause a failover in a bucket whose nodes have a newer map than the store.
 type CommandedAutoFailover struct {
 	cluster.AutoFailoverSettings
 
@@ -23,7 +21,7 @@ type CommandedAutoFailover struct {
 // KeepAutoFailover returns a handle for the stored settings of automatic failover. These are the
 // settings that an operator has made with a command, as opposed to those in the configuration.
 func KeepAutoFailover(s store.Store) *Cached[CommandedAutoFailover] {
-	return Keep[CommandedAutoFailover](s, "auto_failover")
+	return Keep[CommandedAutoFailover](s, record.AutoFailover)
 }
 
 // Healing is the state of automatic failover. It is in the cluster document, so that a single write

@@ -2,49 +2,15 @@ package catalog
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/record"
 	"github.com/shearpin/shearpin/rebalance/store"
 )
-
-// ReadJSON decodes the document under key, and returns its revision. It fails with
-// store.ErrNotFound if there is none, and with a *[store.CorruptError] if it can't be decoded.
-func ReadJSON(ctx context.Context, s store.Store, key string, into any) (revision uint64, err error) {
-	value, revision, err := s.Get(ctx, key)
-	if err != nil {
-		return 0, err
-	}
-	if err := json.Unmarshal(value, into); err != nil {
-		return 0, &store.CorruptError{Key: key, Err: err}
-	}
-	return revision, nil
-}
-
-// WriteJSON stores a document, and returns its new revision. It fails with store.ErrConflict unless
-// key still has the given revision.
-func WriteJSON(ctx context.Context, s store.Store, key string, doc any, revision uint64) (uint64, error) {
-	value, err := json.Marshal(doc)
-	if err != nil {
-		return 0, err
-	}
-	return s.CompareAndSet(ctx, key, value, revision)
-}
-
-// ReplaceJSON stores a document, overwriting any previous value. Unlike [WriteJSON], it takes no
-// expected revision, but reads the current one first. So it only fails with a conflict if somebody
-// else writes the key between that read and its own write.
-func ReplaceJSON(ctx context.Context, s store.Store, key string, doc any) error {
-	_, revision, err := s.Get(ctx, key)
-	if err = IgnoreNotFound(err); err == nil {
-		_, err = WriteJSON(ctx, s, key, doc, revision)
-	}
-	return err
-}
 
 // IgnoreNotFound returns nil instead of store.ErrNotFound.
 func IgnoreNotFound(err error) error {
@@ -57,51 +23,38 @@ func IgnoreNotFound(err error) error {
 // Cached is a small document in the store, with a copy in memory. Its methods may be called from
 // any goroutine.
 type Cached[T any] struct {
-	store store.Store
-	key   string
-	last  atomic.Pointer[T]
+	record record.Record[T]
+	last   atomic.Pointer[T]
 }
 
 // Keep returns a handle for the document stored under key.
-func Keep[T any](s store.Store, key string) *Cached[T] { return &Cached[T]{store: s, key: key} }
+func Keep[T any](s store.Store, key record.Key) *Cached[T] {
+	return &Cached[T]{record: record.At[T](s, key)}
+}
 
 // Last returns the document, nil if there is none.
 func (c *Cached[T]) Last() *T { return c.last.Load() }
 
 // Load reads the document from the store.
 func (c *Cached[T]) Load(ctx context.Context) error {
-	var stored T
-	_, err := ReadJSON(ctx, c.store, c.key, &stored)
-	if err == nil {
+	stored, revision, err := c.record.Read(ctx)
+	if err == nil && revision != 0 {
 		c.last.Store(&stored)
 	}
-	return IgnoreNotFound(err)
+	return err
 }
 
 // Save replaces the document.
 func (c *Cached[T]) Save(ctx context.Context, next T) error {
-	for {
-		err := ReplaceJSON(ctx, c.store, c.key, next)
-		if errors.Is(err, store.ErrConflict) {
-			continue
-		}
-		if err == nil {
-			c.last.Store(&next)
-		}
-		return err
+	err := c.record.Save(ctx, next)
+	if err == nil {
+		c.last.Store(&next)
 	}
+	return err
 }
 
 // MaintenanceWindow stores the cluster's maintenance window. Once the window has expired it is
 // erased, or else a later manager whose clock is behind would consider it open again.
-//
-// If the store is replaced with an older copy, the window in that copy applies:
-//
-//   - A window that an operator has since closed opens again, until its stored end time. It isn't
-//     discarded, because operators open a window in order to move the store, and that window has to
-//     survive the move.
-//   - A window that was opened after the copy was made is lost, so the manager repairs and fails
-//     over as usual.
 type MaintenanceWindow struct {
 	kept   *Cached[cluster.Maintenance]
 	saving sync.Mutex
@@ -109,7 +62,7 @@ type MaintenanceWindow struct {
 
 // KeepMaintenance returns a handle for the maintenance window in a store.
 func KeepMaintenance(s store.Store) *MaintenanceWindow {
-	return &MaintenanceWindow{kept: Keep[cluster.Maintenance](s, "maintenance")}
+	return &MaintenanceWindow{kept: Keep[cluster.Maintenance](s, record.Maintenance)}
 }
 
 // Load reads the window. A window that starts in the future was written by a manager whose clock

@@ -1,8 +1,8 @@
 package catalog
 
 import (
+	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"maps"
 	"reflect"
@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/record"
 	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 	"github.com/shearpin/shearpin/rebalance/store"
 )
@@ -19,10 +20,7 @@ import (
 // member is never marked as failed over without the record from which the next manager can complete
 // the failover.
 
-const (
-	ClusterKey    = "cluster"
-	clusterSchema = 1
-)
+const clusterSchema = 1
 
 // ClusterDocument is the stored record of the cluster as a whole. It is only changed by
 // [Members.Change].
@@ -188,46 +186,48 @@ func (d *ClusterDocument) clone() *ClusterDocument {
 	return &copied
 }
 
+// checkSchema fails if a later release has written the document. It gives a new document its schema.
+func (d *ClusterDocument) checkSchema() error {
+	if d.Schema = cmp.Or(d.Schema, clusterSchema); d.Schema != clusterSchema {
+		return &store.SchemaError{Key: record.Cluster.String(), Found: d.Schema}
+	}
+	return nil
+}
+
 // Read returns the cluster document and its revision. If the store has no such document, it returns
 // an empty one and revision 0.
-func (ms *Members) Read(ctx context.Context) (doc *ClusterDocument, revision uint64, err error) {
-	doc = &ClusterDocument{Schema: clusterSchema}
-	if revision, err = ReadJSON(ctx, ms.store, ClusterKey, doc); err != nil {
-		return doc, 0, IgnoreNotFound(err)
+func (ms *Members) Read(ctx context.Context) (*ClusterDocument, uint64, error) {
+	doc, revision, err := record.At[ClusterDocument](ms.store, record.Cluster).Read(ctx)
+	if err == nil {
+		err = doc.checkSchema()
 	}
-	if doc.Schema != clusterSchema {
-		return doc, 0, &store.SchemaError{Key: ClusterKey, Found: doc.Schema}
-	}
-	return doc, revision, nil
+	return &doc, revision, err
 }
 
 // Change edits the stored cluster document, and updates ms to match. After a concurrent change,
 // edit is called again with the newer document. If edit fails, nothing changes.
 func (ms *Members) Change(ctx context.Context, edit func(doc *ClusterDocument) error) error {
-	for {
-		doc, revision, err := ms.Read(ctx)
-		if err != nil {
-			return err
+	stored := record.At[ClusterDocument](ms.store, record.Cluster)
+	doc, revision, err := stored.Update(ctx, func(doc *ClusterDocument, revision uint64) (record.Outcome, error) {
+		if err := doc.checkSchema(); err != nil {
+			return record.Leave, err
 		}
-		edited := doc.clone()
-		if err := edit(edited); err != nil {
-			return err
+		before := doc.clone()
+		if err := edit(doc); err != nil {
+			return record.Leave, err
 		}
-		for i, member := range edited.Members { // however a member returns, it gets new writes
-			edited.Members[i].Drained = member.Drained && member.Membership == cluster.FailedOver
+		for i, member := range doc.Members { // however a member returns, it gets new writes
+			doc.Members[i].Drained = member.Drained && member.Membership == cluster.FailedOver
 		}
-		if revision == 0 || !reflect.DeepEqual(doc, edited) {
-			revision, err = WriteJSON(ctx, ms.store, ClusterKey, edited, revision)
-			if errors.Is(err, store.ErrConflict) {
-				continue
-			}
-			if err != nil {
-				return err
-			}
+		if revision != 0 && reflect.DeepEqual(before, doc) {
+			return record.Leave, nil
 		}
-		ms.Follow(edited, revision)
-		return nil
+		return record.Put, nil
+	})
+	if err == nil {
+		ms.Follow(&doc, revision)
 	}
+	return err
 }
 
 // StoredThrottle is a throttle that a command has set. The field Instead has the configured

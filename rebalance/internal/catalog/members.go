@@ -14,6 +14,7 @@ import (
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/publish"
+	"github.com/shearpin/shearpin/rebalance/internal/record"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/wire"
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
 	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
@@ -430,7 +431,7 @@ func (ms *Members) Load(ctx context.Context, buckets *store.Buckets) error {
 		changes = nil
 		for _, member := range doc.Members {
 			if err := ms.checkEndpoint(member.Node); err != nil {
-				return fmt.Errorf("rebalance: %w", &store.CorruptError{Key: ClusterKey, Err: err})
+				return fmt.Errorf("rebalance: %w", &store.CorruptError{Key: record.Cluster.String(), Err: err})
 			}
 		}
 		missing, changed := doc.Diff(configured, ms.keepRemoved)

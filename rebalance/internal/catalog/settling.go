@@ -16,6 +16,7 @@ import (
 
 	"github.com/shearpin/shearpin/actors/task"
 	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
+	"github.com/shearpin/shearpin/rebalance/internal/record"
 	"github.com/shearpin/shearpin/rebalance/internal/util/timing"
 	"github.com/shearpin/shearpin/rebalance/store"
 )
@@ -59,7 +60,7 @@ const (
 
 // counters lists the keys that hold counters. A failed write to a counter isn't undone, because a
 // counter must never decrease, and skipping a number does no harm.
-var counters = []string{"epoch", "term", "schema"}
+var counters = []string{record.Epoch.String(), record.Term.String(), record.Schema.String()}
 
 // Settling wraps a store in a [SettlingStore], unless it is one already. If the store implements
 // [store.Leased], so does the result. The wrapper turns a panic in a read or write into an error,

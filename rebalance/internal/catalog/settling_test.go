@@ -93,7 +93,7 @@ func TestOnlyWritesThatSucceedHaveAnEffect(t *testing.T) {
 			if err = s.Delete(ctx, key, revision); err == nil {
 				delete(want, key)
 			}
-		} else if _, err = WriteJSON(ctx, s, key, i, revision); err == nil {
+		} else if _, err = s.CompareAndSet(ctx, key, fmt.Append(nil, i), revision); err == nil {
 			want[key] = fmt.Sprint(i)
 		}
 		require.Equal(t, want, contentOf(t, s))
@@ -108,13 +108,13 @@ func TestAWriteThatArrivesAfterItWasSettledHasNoEffect(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			raw, s := newFaultyStore()
 			go s.KeepSettling(t.Context())
-			require.NoError(t, ReplaceJSON(t.Context(), s, "old", 1))
+			require.NoError(t, replace(t.Context(), s, "old", 1))
 			var late func() error
 			raw.fault = func(_ []byte, apply func() error) error {
 				late, raw.fault = apply, noFault
 				return assert.AnError
 			}
-			require.Error(t, ReplaceJSON(t.Context(), s, key, 2))
+			require.Error(t, replace(t.Context(), s, key, 2))
 			actortest.Elapse(lateWriteLimit / 2)
 			assert.Equal(t, key == "old", errors.Is(late(), store.ErrConflict))
 			assert.Equal(t, map[string]string{"old": "1"}, contentOf(t, s))
@@ -126,17 +126,17 @@ func TestAWriteThatArrivesAfterItWasSettledHasNoEffect(t *testing.T) {
 
 func TestFullStoreAcceptsWritesThatFit(t *testing.T) {
 	raw, s := newFaultyStore()
-	require.NoError(t, ReplaceJSON(t.Context(), s, "large", 1000))
+	require.NoError(t, replace(t.Context(), s, "large", 1000))
 	raw.fault = func(value []byte, apply func() error) error {
 		if len(value) > 1 {
 			return assert.AnError
 		}
 		return apply()
 	}
-	require.Error(t, ReplaceJSON(t.Context(), s, "large", 2000))
-	require.NoError(t, ReplaceJSON(t.Context(), s, "small", 1))
+	require.Error(t, replace(t.Context(), s, "large", 2000))
+	require.NoError(t, replace(t.Context(), s, "small", 1))
 	raw.fault = noFault
-	require.NoError(t, ReplaceJSON(t.Context(), s, "large", 3000), "settling must not cause a conflict")
+	require.NoError(t, replace(t.Context(), s, "large", 3000), "settling must not cause a conflict")
 }
 
 func TestAWriteIsNeitherReadNorReportedBeforeItReturns(t *testing.T) {
@@ -155,7 +155,7 @@ func TestAWriteIsNeitherReadNorReportedBeforeItReturns(t *testing.T) {
 			}
 			return err
 		}
-		require.NoError(t, ReplaceJSON(t.Context(), s, "key", 1))
+		require.NoError(t, replace(t.Context(), s, "key", 1))
 		assert.Equal(t, "key", (<-changes).Key)
 	})
 }
@@ -175,4 +175,13 @@ func TestEpochsAndTermsNeverDecrease(t *testing.T) {
 		require.NoError(t, err)
 		assert.Equal(t, first+2, third)
 	}
+}
+
+// replace makes one attempt to write a key, whatever its value is.
+func replace(ctx context.Context, s store.Store, key string, value int) error {
+	_, revision, err := s.Get(ctx, key)
+	if err = IgnoreNotFound(err); err == nil {
+		_, err = s.CompareAndSet(ctx, key, fmt.Append(nil, value), revision)
+	}
+	return err
 }

@@ -2,7 +2,6 @@ package findings
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -14,13 +13,12 @@ import (
 	"time"
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/record"
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
 const (
-	// keyPrefix plus a bucket's name is the store key of that bucket's [record].
-	keyPrefix = "findings/"
 	// maxFindings is how many vbuckets of one bucket may have a finding. It keeps the bucket's
 	// record below the size limit of common stores.
 	maxFindings = 4096
@@ -45,14 +43,14 @@ type Records struct {
 type entry struct {
 	// latest is the bucket's newest record, or nil until the record has been loaded from the store.
 	// It may be newer than the stored record.
-	latest atomic.Pointer[record]
+	latest atomic.Pointer[document]
 	// writing is held during an update, so that a bucket's updates run one at a time. It also
 	// guards isUnsaved, which means that the store may not have the latest record yet.
 	writing   sync.Mutex
 	isUnsaved bool
 }
 
-// record is the stored form of a bucket's findings. An update replaces the record and never
+// document is the stored form of a bucket's findings. An update replaces it and never
 // modifies it, so readers need no lock.
 //
 // If the store is replaced with an older copy of itself, the older record is used as it is. That is
@@ -63,7 +61,7 @@ type entry struct {
 //     was deleted on purpose may also be reported as a possible loss.
 //   - Findings that were made since are lost. The next comparison finds the same faults again, but
 //     only among the copies that are in a chain.
-type record struct {
+type document struct {
 	// UUID is the bucket's UUID. A record with another UUID belongs to an earlier bucket of the
 	// same name, and is ignored.
 	UUID     string `json:"uuid"`
@@ -127,37 +125,29 @@ func (r *Records) IsEmpty() bool {
 	return true
 }
 
-func (r *Records) load(ctx context.Context, doc store.BucketDoc) (*record, error) {
+func (r *Records) load(ctx context.Context, doc store.BucketDoc) (*document, error) {
 	ctx, cancel := context.WithTimeout(ctx, storeTimeout)
 	defer cancel()
-	key := keyPrefix + doc.Name
-	var stored record
-	value, _, err := r.Store.Get(ctx, key)
-	if err != nil {
-		return &stored, ignoreNotFound(err)
-	}
-	if err := json.Unmarshal(value, &stored); err != nil {
-		r.Log.Error("findings_unreadable", "key", key, "err", err)
+	stored, _, err := r.record(doc.Name).Read(ctx)
+	if corrupt, ok := errors.AsType[*store.CorruptError](err); ok {
+		r.Log.Error("findings_unreadable", "key", corrupt.Key, "err", corrupt.Err)
 		return unknownRecord(doc), nil
 	}
-	return &stored, nil
+	return &stored, err
+}
+
+func (r *Records) record(bucket string) record.Record[document] {
+	return record.At[document](r.Store, record.Findings.Of(bucket))
 }
 
 // unknownRecord stands in for a record that can't be decoded. An error would stop all repairs of
 // the bucket for good, whereas a comparison finds the same differences again.
-func unknownRecord(doc store.BucketDoc) *record {
-	r := &record{UUID: doc.UUID, VBuckets: Bucket{}}
+func unknownRecord(doc store.BucketDoc) *document {
+	r := &document{UUID: doc.UUID, VBuckets: Bucket{}}
 	for vb := range doc.Map {
 		r.VBuckets[uint16(vb)] = Finding{Recheck: true, Unknown: true}
 	}
 	return r
-}
-
-func ignoreNotFound(err error) error {
-	if errors.Is(err, store.ErrNotFound) {
-		return nil
-	}
-	return err
 }
 
 // ErrNotStored means that changed findings could not be written to the store. They still apply in
@@ -189,7 +179,7 @@ func (r *Records) Update(ctx context.Context, doc store.BucketDoc, edit func(Buc
 	if b.countLimited() > maxFindings {
 		return fmt.Errorf("%q has findings in more than %d vbuckets", doc.Name, maxFindings)
 	}
-	next, latest := &record{doc.UUID, b}, e.latest.Load()
+	next, latest := &document{doc.UUID, b}, e.latest.Load()
 	if len(b)+len(latest.VBuckets) > 0 && !reflect.DeepEqual(next, latest) {
 		e.latest.Store(next)
 		e.isUnsaved = true
@@ -197,7 +187,9 @@ func (r *Records) Update(ctx context.Context, doc store.BucketDoc, edit func(Buc
 	if !e.isUnsaved {
 		return nil
 	}
-	if err := r.save(ctx, keyPrefix+doc.Name, next); err != nil {
+	ctx, cancel := context.WithTimeout(ctx, storeTimeout)
+	defer cancel()
+	if err := r.record(doc.Name).Save(ctx, *next); err != nil {
 		return fmt.Errorf("%w: %w", ErrNotStored, err)
 	}
 	e.isUnsaved = false
@@ -225,20 +217,6 @@ func (r *Records) reportExpiries(ctx context.Context, doc store.BucketDoc, b Buc
 	maps.Copy(b, next)
 }
 
-func (r *Records) save(ctx context.Context, key string, next *record) error {
-	ctx, cancel := context.WithTimeout(ctx, storeTimeout)
-	defer cancel()
-	value, err := json.Marshal(next)
-	if err != nil {
-		return err
-	}
-	_, revision, err := r.Store.Get(ctx, key)
-	if ignoreNotFound(err) == nil {
-		_, err = r.Store.CompareAndSet(ctx, key, value, revision)
-	}
-	return err
-}
-
 // Forget drops the findings of a bucket that has been flushed or deleted.
 func (r *Records) Forget(ctx context.Context, doc store.BucketDoc, isDeleted bool) error {
 	if !isDeleted {
@@ -247,9 +225,5 @@ func (r *Records) Forget(ctx context.Context, doc store.BucketDoc, isDeleted boo
 	defer r.buckets.Delete(doc.Name)
 	ctx, cancel := context.WithTimeout(ctx, storeTimeout)
 	defer cancel()
-	_, revision, err := r.Store.Get(ctx, keyPrefix+doc.Name)
-	if err != nil {
-		return ignoreNotFound(err)
-	}
-	return r.Store.Delete(ctx, keyPrefix+doc.Name, revision)
+	return r.record(doc.Name).Delete(ctx)
 }

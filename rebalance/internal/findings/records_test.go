@@ -38,7 +38,7 @@ func TestStoredFindingsStillOpen(t *testing.T) {
 		stored, err := os.ReadFile("testdata/" + release + ".json")
 		require.NoError(t, err)
 		s := storeWith(t, "findings/orders", string(stored))
-		again, err := json.Marshal(record{"u", reopened(t, s, orders)})
+		again, err := json.Marshal(document{"u", reopened(t, s, orders)})
 		require.NoError(t, err)
 		assert.JSONEq(t, string(stored), string(again))
 

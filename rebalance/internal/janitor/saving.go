@@ -8,10 +8,10 @@ import (
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/backup"
-	"github.com/shearpin/shearpin/rebalance/internal/catalog"
 	"github.com/shearpin/shearpin/rebalance/internal/diverged"
 	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
 	"github.com/shearpin/shearpin/rebalance/internal/nodes"
+	"github.com/shearpin/shearpin/rebalance/internal/record"
 	"github.com/shearpin/shearpin/rebalance/internal/stall"
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 	"github.com/shearpin/shearpin/rebalance/store"
@@ -21,23 +21,15 @@ import (
 // the manager if the node has no agent.
 type saver struct{ parts *Parts }
 
-// marks returns the store's record diverged/BUCKET. Each [diverged.Mark] there says that a diverged
-// copy's changes are being saved to a file, or have been. It keeps the copy from being mistaken for
-// an ordinary replica.
-//
-// If the store is restored from a backup, outdated marks are harmless, because they no longer match
-// their copies. The agents keep the newer marks. Without agents, the janitor usually just saves the
-// copy again. But if the save was interrupted, the copy may be deleted unsaved.
-func (s saver) marks(bucket string) *catalog.Cached[[]diverged.Mark] {
-	return catalog.Keep[[]diverged.Mark](s.parts.Store, "diverged/"+bucket)
+// marks returns a bucket's marks. Each says that a diverged copy's changes are being saved to a
+// file, or have been. It keeps the copy from being mistaken for an ordinary replica.
+func (s saver) marks(bucket string) record.Record[[]diverged.Mark] {
+	return record.At[[]diverged.Mark](s.parts.Store, record.Diverged.Of(bucket))
 }
 
 func (s saver) Marks(ctx context.Context, bucket string) ([]diverged.Mark, error) {
-	kept := s.marks(bucket)
-	if err := kept.Load(ctx); err != nil || kept.Last() == nil {
-		return nil, err
-	}
-	return *kept.Last(), nil
+	marks, _, err := s.marks(bucket).Read(ctx)
+	return marks, err
 }
 
 func (s saver) KeepMarks(ctx context.Context, bucket string, marks []diverged.Mark) error {

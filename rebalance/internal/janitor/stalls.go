@@ -13,6 +13,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 	"github.com/shearpin/shearpin/rebalance/internal/insync"
+	"github.com/shearpin/shearpin/rebalance/internal/record"
 	"github.com/shearpin/shearpin/rebalance/internal/util/timing"
 	"github.com/shearpin/shearpin/rebalance/store"
 )
@@ -21,20 +22,16 @@ import (
 // that nobody starts the minute again: to the store for the next manager, and to the processes that
 // set the guardrails.
 
-// stallsKey is the key of the [backlog.Stalls] in the store.
-const stallsKey = "stalls"
-
 // LoadStalls gives the health monitor the stalls that an earlier manager has found.
 func (j *Janitor) LoadStalls(ctx context.Context) error {
-	var stored backlog.Stalls
-	_, err := catalog.ReadJSON(ctx, j.Store, stallsKey, &stored)
+	stored, _, err := record.At[backlog.Stalls](j.Store, record.Stalls).Read(ctx)
 	if errors.As(err, new(*store.CorruptError)) { // a cluster without a manager would be worse than a minute's delay
 		j.Log.Warn("stalls_unreadable", "err", err)
 		return nil
 	}
 	j.Health.ResumeStalls(stored)
 	j.storedStalls = stored
-	return catalog.IgnoreNotFound(err)
+	return err
 }
 
 // shareStalls passes the health monitor's stalls on until ctx ends.
@@ -48,7 +45,7 @@ func (p *process) shareStalls(ctx context.Context) {
 			continue
 		}
 		writing, cancel := context.WithTimeout(ctx, catalog.RecordLimit)
-		err := catalog.ReplaceJSON(writing, p.Store, stallsKey, stalls)
+		err := record.At[backlog.Stalls](p.Store, record.Stalls).Save(writing, stalls)
 		cancel()
 		if err == nil {
 			stored = stalls

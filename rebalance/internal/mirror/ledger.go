@@ -2,40 +2,23 @@ package mirror
 
 import (
 	"context"
-	"encoding/json"
-	"errors"
 	"maps"
 	"slices"
 	"strings"
 
+	"github.com/shearpin/shearpin/rebalance/internal/record"
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// The keys of the mirrored records. Each prefix is followed by a bucket's name.
-const (
-	UsersKey       = "users"
-	erasuresKey    = "erasures"
-	FindingsPrefix = "findings/"
-)
-
-var bucketPrefixes = []string{"bucket-config/", "diverged/", FindingsPrefix}
-
-const (
-	// versionPrefix, followed by a record's key, is the key of that record's [Version].
-	versionPrefix = "versions/"
-	// originKey holds [Copy].Origin.
-	originKey = "origin"
-)
-
 func isMirrored(key string) bool {
-	return key == UsersKey || key == erasuresKey ||
-		slices.ContainsFunc(bucketPrefixes, func(prefix string) bool { return strings.HasPrefix(key, prefix) })
+	_, row := record.Find(key)
+	return row.Mirrored
 }
 
 // concerns reports whether a bucket depends on a record.
 func concerns(key, bucket string) bool {
 	_, name, isOfBucket := strings.Cut(key, "/")
-	return key == erasuresKey || (isOfBucket && name == bucket)
+	return key == record.Erasures.String() || (isOfBucket && name == bucket)
 }
 
 // ledger reads and writes the mirrored records and their versions in the store. It isn't safe for
@@ -51,43 +34,33 @@ func (l *ledger) load(ctx context.Context) error {
 	if l.versions != nil {
 		return nil
 	}
-	origin, _, err := l.store.Get(ctx, originKey)
-	if err != nil && !errors.Is(err, store.ErrNotFound) {
+	origin, _, err := record.At[[]byte](l.store, record.Origin).Read(ctx)
+	if err != nil {
 		return err
 	}
-	entries, err := l.store.List(ctx, versionPrefix)
+	entries, err := l.store.List(ctx, record.Versions.Prefix())
 	if err != nil {
 		return err
 	}
 	versions := map[string]Version{}
 	for _, entry := range entries {
-		var v Version
-		if err := json.Unmarshal(entry.Value, &v); err != nil {
-			return &store.CorruptError{Key: entry.Key, Err: err}
+		key, _ := record.Versions.Name(entry.Key)
+		if versions[key], err = record.Decode[Version](entry.Key, entry.Value); err != nil {
+			return err
 		}
-		versions[strings.TrimPrefix(entry.Key, versionPrefix)] = v
 	}
 	l.origin, l.versions = string(origin), versions
 	return nil
 }
 
-// write replaces the value of a key, or deletes the key if the value is nil.
+// write replaces the value of a mirrored record, or deletes the record if the value is nil.
 func (l *ledger) write(ctx context.Context, key string, value []byte) error {
-	for {
-		_, revision, err := l.store.Get(ctx, key)
-		switch {
-		case err != nil && !errors.Is(err, store.ErrNotFound):
-		case value != nil:
-			_, err = l.store.CompareAndSet(ctx, key, value, revision)
-		case revision != 0:
-			err = l.store.Delete(ctx, key, revision)
-		default:
-			return nil
-		}
-		if !errors.Is(err, store.ErrConflict) {
-			return err
-		}
+	found, _ := record.Find(key)
+	stored := record.At[[]byte](l.store, found)
+	if value == nil {
+		return stored.Delete(ctx)
 	}
+	return stored.Save(ctx, value)
 }
 
 // adoptOrigin stores an origin, unless the store has one.
@@ -95,7 +68,7 @@ func (l *ledger) adoptOrigin(ctx context.Context, origin string) error {
 	if l.origin != "" {
 		return nil
 	}
-	err := l.write(ctx, originKey, []byte(origin))
+	err := record.At[[]byte](l.store, record.Origin).Save(ctx, []byte(origin))
 	if err == nil {
 		l.origin = origin
 	}
@@ -103,10 +76,7 @@ func (l *ledger) adoptOrigin(ctx context.Context, origin string) error {
 }
 
 func (l *ledger) setVersion(ctx context.Context, key string, v Version) error {
-	text, err := json.Marshal(v)
-	if err == nil {
-		err = l.write(ctx, versionPrefix+key, text)
-	}
+	err := record.At[Version](l.store, record.Versions.Of(key)).Save(ctx, v)
 	if err == nil {
 		l.versions[key] = v
 	}
@@ -120,8 +90,11 @@ func (l *ledger) stamp(ctx context.Context, origin string) (Copy, error) {
 	for key := range l.versions {
 		values[key] = nil // deleted, unless it is found below
 	}
-	for _, prefix := range append([]string{UsersKey, erasuresKey}, bucketPrefixes...) {
-		entries, err := l.store.List(ctx, prefix)
+	for _, row := range record.Table() {
+		if !row.Mirrored {
+			continue
+		}
+		entries, err := l.store.List(ctx, row.Prefix)
 		if err != nil {
 			return Copy{}, err
 		}

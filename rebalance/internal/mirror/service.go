@@ -14,6 +14,7 @@ import (
 
 	"github.com/shearpin/shearpin/rebalance/internal/advice"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
+	"github.com/shearpin/shearpin/rebalance/internal/record"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/wire"
 	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 	"github.com/shearpin/shearpin/rebalance/internal/util/timing"
@@ -373,7 +374,7 @@ func (s *Service) UsersDispute(node string) error {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if h := s.holders[node]; h != nil && h.disputed[UsersKey].Count > 0 {
+	if h := s.holders[node]; h != nil && h.disputed[record.Users.String()].Count > 0 {
 		return &DisputeError{Node: node}
 	}
 	return nil
@@ -386,7 +387,7 @@ func (s *Service) SettleBucket(ctx context.Context, bucket string) error {
 
 // SettleUsers ends the disputes about the list of users in favour of the store.
 func (s *Service) SettleUsers(ctx context.Context) error {
-	return s.settle(ctx, func(key string) bool { return key == UsersKey })
+	return s.settle(ctx, func(key string) bool { return key == record.Users.String() })
 }
 
 func (s *Service) settle(ctx context.Context, isSettled func(key string) bool) error {

@@ -16,7 +16,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-const settingsKey = "bucket-config/orders"
+const usersKey, erasuresKey, settingsKey = "users", "erasures", "bucket-config/orders"
 
 // bed is a manager's store and service, with the agents a and b.
 type bed struct {
@@ -90,7 +90,7 @@ func (b *bed) values(key string) []string {
 }
 
 func TestTheNewestVersionWinsWhereverItIs(t *testing.T) {
-	for _, key := range []string{UsersKey, erasuresKey, settingsKey, "findings/orders", "diverged/orders"} {
+	for _, key := range []string{usersKey, erasuresKey, settingsKey, "findings/orders", "diverged/orders"} {
 		for _, changes := range []int{1, 2 * maxLineage} {
 			b := newBed(t)
 			b.change(key, "old")
@@ -120,27 +120,27 @@ func TestADeletedRecordDoesNotReturnFromAnAgentThatWasAway(t *testing.T) {
 
 func TestAChangeWithoutAVersionBeatsTheCopiesFromBeforeIt(t *testing.T) {
 	b := newBed(t)
-	b.change(UsersKey, "before the rollback")
-	b.write(UsersKey, "by 1.3")
+	b.change(usersKey, "before the rollback")
+	b.write(usersKey, "by 1.3")
 	b.lead(b.Store, "first")
-	assert.Equal(t, []string{"by 1.3", "by 1.3", "by 1.3"}, b.values(UsersKey))
+	assert.Equal(t, []string{"by 1.3", "by 1.3", "by 1.3"}, b.values(usersKey))
 }
 
 func TestABackupWithoutVersionsLosesAgainstLaterChanges(t *testing.T) {
 	for name, older := range map[string]func(*bed) store.Store{
 		"no backup":               func(*bed) store.Store { return store.NewMemory() },
-		"from before the upgrade": func(b *bed) store.Store { b.write(UsersKey, "old"); return b.copyStore() },
+		"from before the upgrade": func(b *bed) store.Store { b.write(usersKey, "old"); return b.copyStore() },
 		"in the middle of a change": func(b *bed) store.Store {
-			b.change(UsersKey, "older")
-			b.write(UsersKey, "old")
+			b.change(usersKey, "older")
+			b.write(usersKey, "old")
 			return b.copyStore()
 		},
 	} {
 		b := newBed(t)
 		restored := older(b)
-		b.change(UsersKey, "new")
+		b.change(usersKey, "new")
 		b.lead(restored, "second")
-		assert.Equal(t, []string{"new", "new", "new"}, b.values(UsersKey), name)
+		assert.Equal(t, []string{"new", "new", "new"}, b.values(usersKey), name)
 	}
 }
 
@@ -171,13 +171,13 @@ func TestVersionsThatCannotBeOrderedAreKeptUntilTheyAreSettled(t *testing.T) {
 
 func TestTheCopyOfAnotherClusterIsIgnored(t *testing.T) {
 	b, other := newBed(t), newBed(t)
-	b.change(UsersKey, "ours")
+	b.change(usersKey, "ours")
 	other.lead(store.NewMemory(), "other")
-	other.change(UsersKey, "theirs")
+	other.change(usersKey, "theirs")
 	other.change(settingsKey, "theirs")
 	b.files["b"] = other.files["b"]
 	b.lead(b.Store, "first")
-	assert.Equal(t, []string{"ours", "ours", "ours"}, b.values(UsersKey))
+	assert.Equal(t, []string{"ours", "ours", "ours"}, b.values(usersKey))
 	assert.Equal(t, []string{"", "", ""}, b.values(settingsKey))
 	assert.False(t, b.Remembers("b"))
 }
@@ -195,7 +195,7 @@ func TestAnAgentWithoutACopyProvesNothing(t *testing.T) {
 func TestFilesOfFormat1AreRead(t *testing.T) {
 	f, err := OpenFile("testdata/format-1.records")
 	require.NoError(t, err)
-	assert.Equal(t, "{}", string(f.Read("manager").Records[UsersKey].Value))
+	assert.Equal(t, "{}", string(f.Read("manager").Records[usersKey].Value))
 	assert.Zero(t, f.Read("another token"))
 }
 
@@ -203,7 +203,7 @@ func TestAFileIsEitherCurrentOrEmpty(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "records")
 	record := func(count uint64, value string) Copy {
 		r := Record{Count: count, Digest: digestOf([]byte(value)), Value: []byte(value)}
-		return Copy{Origin: "origin", Records: map[string]Record{UsersKey: r}}
+		return Copy{Origin: "origin", Records: map[string]Record{usersKey: r}}
 	}
 	f, err := OpenFile(path)
 	require.NoError(t, err)

@@ -3,7 +3,6 @@ package nodes
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"time"
 
@@ -11,6 +10,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
 	"github.com/shearpin/shearpin/rebalance/internal/maxttl"
 	"github.com/shearpin/shearpin/rebalance/internal/publish"
+	"github.com/shearpin/shearpin/rebalance/internal/record"
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
 	"github.com/shearpin/shearpin/rebalance/store"
 )
@@ -22,8 +22,9 @@ type Configs struct {
 	buckets *store.Buckets
 }
 
-// configKey is the store's key for the settings that other nodes need to create the bucket.
-func configKey(bucket string) string { return "bucket-config/" + bucket }
+func (c *Configs) record(bucket string) record.Record[StoredConfig] {
+	return record.At[StoredConfig](c.store, record.BucketConfigs.Of(bucket))
+}
 
 // StoredConfig is a bucket's settings as they are stored.
 //
@@ -76,7 +77,7 @@ func (c *Configs) SaveConfig(ctx context.Context, config cluster.BucketConfig) e
 // Save replaces the stored settings of a bucket.
 func (c *Configs) Save(ctx context.Context, config StoredConfig) error {
 	config.Backend = settings.Backend(config.BucketConfig)
-	return catalog.Keep[StoredConfig](c.store, configKey(config.Name)).Save(ctx, config)
+	return c.record(config.Name).Save(ctx, config)
 }
 
 // Config returns the settings that a bucket was created with.
@@ -101,11 +102,14 @@ func (c *Configs) TakenOver(ctx context.Context, bucket string) (bool, error) {
 }
 
 // Stored returns a bucket's stored settings. It fails with store.ErrNotFound if there are none.
-func (c *Configs) Stored(ctx context.Context, bucket string) (config StoredConfig, err error) {
-	if _, err := catalog.ReadJSON(ctx, c.store, configKey(bucket), &config); err != nil {
+func (c *Configs) Stored(ctx context.Context, bucket string) (StoredConfig, error) {
+	config, revision, err := c.record(bucket).Read(ctx)
+	switch {
+	case err != nil:
 		return config, err
-	}
-	if config.Deleted != "" {
+	case revision == 0:
+		return config, store.ErrNotFound
+	case config.Deleted != "":
 		return config, fmt.Errorf("bucket %q: %w", bucket, store.ErrNotFound)
 	}
 	return config, nil
@@ -185,16 +189,12 @@ func (c *Configs) DoubtTTLHistory(ctx context.Context, bucket string) error {
 // Change edits the stored settings. If they were changed concurrently, edit is called again with
 // the new ones.
 func (c *Configs) Change(ctx context.Context, bucket string, edit func(*StoredConfig)) error {
-	for {
-		var config StoredConfig
-		revision, err := catalog.ReadJSON(ctx, c.store, configKey(bucket), &config)
-		if err != nil {
-			return err
+	_, _, err := c.record(bucket).Update(ctx, func(config *StoredConfig, revision uint64) (record.Outcome, error) {
+		if revision == 0 {
+			return record.Leave, store.ErrNotFound
 		}
-		edit(&config)
-		_, err = catalog.WriteJSON(ctx, c.store, configKey(bucket), config, revision)
-		if !errors.Is(err, store.ErrConflict) {
-			return err
-		}
-	}
+		edit(config)
+		return record.Put, nil
+	})
+	return err
 }

@@ -5,7 +5,6 @@ import (
 	"context"
 	"crypto/rand"
 	"encoding/hex"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -20,6 +19,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 	"github.com/shearpin/shearpin/rebalance/internal/publish"
+	"github.com/shearpin/shearpin/rebalance/internal/record"
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
 	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 	"github.com/shearpin/shearpin/rebalance/internal/util/timing"
@@ -34,14 +34,8 @@ import (
 // for clients that haven't selected a bucket, and the manager adds the identity to that list. An
 // engine forgets the list when it restarts, so a restarted engine gets a new identity.
 
-// identityKey is the store's key for the cluster's identity.
-const identityKey = "identity"
-
 // knownIdentity is a cluster's identity as it is stored, together with the UUIDs that
 // [Engines.Claim] has replaced.
-//
-// A store that is restored from a backup may have a replaced UUID as its current one. The manager
-// then takes its engines for another cluster's, and leaves them alone until it claims them again.
 type knownIdentity struct {
 	cluster.ClusterIdentity
 	// Former lists the cluster UUIDs that [Engines.Claim] has replaced, and FormerNodes lists the
@@ -297,27 +291,26 @@ func (e *Engines) Release(ctx context.Context, node cluster.Node) {
 
 // Load reads the cluster's identity from the store, or creates it.
 func (e *Engines) Load(ctx context.Context) error {
-	for {
-		known := knownIdentity{UUID: NewUUID()}
-		revision, err := catalog.ReadJSON(ctx, e.store, identityKey, &known)
-		if err = catalog.IgnoreNotFound(err); err != nil {
-			return err
-		}
+	known, _, err := storedIdentity(e.store).Update(ctx, func(known *knownIdentity, _ uint64) (record.Outcome, error) {
 		was := known.Name
+		known.UUID = cmp.Or(known.UUID, NewUUID())
 		known.Name = cmp.Or(e.name, was, "cluster-"+known.UUID[:min(8, len(known.UUID))])
-		if revision == 0 || known.Name != was {
-			if err := settings.CheckClusterName(known.Name); err != nil {
-				return fmt.Errorf("rebalance: Config.Name: %w", err)
-			}
-			_, err = catalog.WriteJSON(ctx, e.store, identityKey, known, revision)
+		if known.Name == was {
+			return record.Leave, nil
 		}
-		if err == nil {
-			e.Identity.Store(&known)
+		if err := settings.CheckClusterName(known.Name); err != nil {
+			return record.Leave, fmt.Errorf("rebalance: Config.Name: %w", err)
 		}
-		if !errors.Is(err, store.ErrConflict) {
-			return err
-		}
+		return record.Put, nil
+	})
+	if err == nil {
+		e.Identity.Store(&known)
 	}
+	return err
+}
+
+func storedIdentity(s store.Store) record.Record[knownIdentity] {
+	return record.At[knownIdentity](s, record.Identity)
 }
 
 // RefuseCouchbaseServer returns an error if Couchbase Server manages any of the nodes that answer.
@@ -339,7 +332,7 @@ func (e *Engines) RefuseCouchbaseServer(ctx context.Context, nodes []string) err
 // other manager, even one with a copy of our store, then sees that the engines are no longer its
 // own, and leaves them alone.
 func (e *Engines) Claim(ctx context.Context, except []string) error {
-	_, revision, err := e.store.Get(ctx, identityKey)
+	_, revision, err := storedIdentity(e.store).Read(ctx)
 	if err != nil {
 		return err
 	}
@@ -359,7 +352,7 @@ func (e *Engines) Claim(ctx context.Context, except []string) error {
 			known.Former = lists.Union(known.Former, []string{taken.UUID})
 		}
 	}
-	if _, err := catalog.WriteJSON(ctx, e.store, identityKey, known, revision); err != nil {
+	if _, err := storedIdentity(e.store).Write(ctx, known, revision); err != nil {
 		return err
 	}
 	e.Identity.Store(&known)
@@ -476,16 +469,13 @@ func NewUUID() string { return RandomHex(16) }
 //
 // Many clusters have a node "n0", so nodes are compared by their addresses.
 func CheckOwner(ctx context.Context, s store.Store, name string, configured []cluster.Node) error {
-	var known knownIdentity
-	var doc catalog.ClusterDocument
-	for key, into := range map[string]any{identityKey: &known, catalog.ClusterKey: &doc} {
-		value, _, err := s.Get(ctx, key)
-		if err != nil && !errors.Is(err, store.ErrNotFound) {
-			return err
-		}
-		if err == nil && json.Unmarshal(value, into) != nil {
-			return nil //nolint:nilerr // opening the cluster says what is wrong with the store
-		}
+	known, _, identityErr := storedIdentity(s).Read(ctx)
+	doc, _, documentErr := record.At[catalog.ClusterDocument](s, record.Cluster).Read(ctx)
+	switch err := cmp.Or(identityErr, documentErr); {
+	case errors.As(err, new(*store.CorruptError)):
+		return nil // opening the cluster says what is wrong with the store
+	case err != nil:
+		return err
 	}
 	stored := doc.Configured
 	for _, m := range doc.Members {

@@ -11,6 +11,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
 	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
+	"github.com/shearpin/shearpin/rebalance/internal/record"
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
@@ -55,12 +56,11 @@ func (n *Nodes) stopDropped(ctx context.Context, doc store.BucketDoc) {
 	n.Changed(doc.Name)
 }
 
-// bucketRecords are the prefixes of the store keys that are deleted with a bucket. In a key, the
-// bucket's name follows the prefix.
+// bucketRecords are the records that are deleted with a bucket.
 //
 // The key of the bucket's settings is not deleted. It keeps the deleted bucket's UUID, from which
 // [Configs.NewDirectory] derives a fresh directory for the next bucket with the same name.
-var bucketRecords = []string{"balanced/", "diverged/", "gaps/"}
+var bucketRecords = []record.Family{record.Balanced, record.Diverged, record.Gaps}
 
 // Sweep deletes the records of buckets that no longer exist. A failure is only logged, because the
 // next deletion or start tries again.
@@ -74,8 +74,8 @@ func (c *Creator) Sweep(ctx context.Context) {
 
 func (c *Creator) sweep(ctx context.Context) error {
 	var records []store.Entry
-	for _, prefix := range bucketRecords {
-		some, err := c.store.List(ctx, prefix)
+	for _, family := range bucketRecords {
+		some, err := c.store.List(ctx, family.Prefix())
 		records = append(records, some...)
 		if err != nil {
 			return err
@@ -89,12 +89,12 @@ func (c *Creator) sweep(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	for _, record := range records {
-		if bucket := strings.Split(record.Key, "/")[1]; configs[bucket].UUID != "" || slices.ContainsFunc(docs,
+	for _, entry := range records {
+		if bucket := strings.Split(entry.Key, "/")[1]; configs[bucket].UUID != "" || slices.ContainsFunc(docs,
 			func(doc store.BucketDoc) bool { return doc.Name == bucket }) {
 			continue
 		}
-		if err := c.store.Delete(ctx, record.Key, record.Revision); err != nil && !errors.Is(err, store.ErrConflict) {
+		if err := c.store.Delete(ctx, entry.Key, entry.Revision); err != nil && !errors.Is(err, store.ErrConflict) {
 			return err
 		}
 	}

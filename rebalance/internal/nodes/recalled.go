@@ -3,15 +3,14 @@ package nodes
 import (
 	"cmp"
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
-	"strings"
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/advice"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
+	"github.com/shearpin/shearpin/rebalance/internal/record"
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
 	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 	"github.com/shearpin/shearpin/rebalance/store"
@@ -24,14 +23,13 @@ import (
 
 // all returns the stored settings by bucket, including the marks of deleted buckets.
 func (c *Configs) all(ctx context.Context) (map[string]StoredConfig, error) {
-	entries, err := c.store.List(ctx, configKey(""))
+	entries, err := c.store.List(ctx, record.BucketConfigs.Prefix())
 	configs := map[string]StoredConfig{}
 	for _, entry := range entries {
-		var config StoredConfig
-		if err := json.Unmarshal(entry.Value, &config); err != nil {
-			return nil, &store.CorruptError{Key: entry.Key, Err: err}
+		bucket, _ := record.BucketConfigs.Name(entry.Key)
+		if configs[bucket], err = record.Decode[StoredConfig](entry.Key, entry.Value); err != nil {
+			return nil, err
 		}
-		configs[strings.TrimPrefix(entry.Key, configKey(""))] = config
 	}
 	return configs, err
 }

@@ -18,14 +18,11 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 	"github.com/shearpin/shearpin/rebalance/internal/health"
 	"github.com/shearpin/shearpin/rebalance/internal/publish"
+	"github.com/shearpin/shearpin/rebalance/internal/record"
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
 	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 	"github.com/shearpin/shearpin/rebalance/store"
 )
-
-// ignoredKey is the store's key for the names of the buckets that belong to somebody else. If an
-// older store lacks a name, that bucket is merely reported again.
-const ignoredKey = "ignored-buckets"
 
 // surveyTimeout limits how long one node may take to report its buckets.
 const surveyTimeout = 3 * time.Second
@@ -43,7 +40,7 @@ type UnknownBuckets struct {
 	health  *health.Monitor
 	log     *slog.Logger
 
-	// ignoring serialises changes of the record under [ignoredKey].
+	// ignoring serialises changes of the list of ignored buckets.
 	ignoring sync.Mutex
 
 	mu sync.Mutex
@@ -150,7 +147,7 @@ func (u *UnknownBuckets) List(ctx context.Context) (unknown []cluster.UnknownBuc
 	if err != nil {
 		return nil, err
 	}
-	ignored, err := u.ignored(ctx)
+	ignored, _, err := u.ignored().Read(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -182,9 +179,9 @@ func (u *UnknownBuckets) storedNames(ctx context.Context) (names []string, err e
 	return names, err
 }
 
-func (u *UnknownBuckets) ignored(ctx context.Context) (names []string, err error) {
-	_, err = catalog.ReadJSON(ctx, u.configs.store, ignoredKey, &names)
-	return names, catalog.IgnoreNotFound(err)
+// ignored returns the record of the buckets that belong to somebody else.
+func (u *UnknownBuckets) ignored() record.Record[[]string] {
+	return record.At[[]string](u.configs.store, record.IgnoredBuckets)
 }
 
 // CheckRemoval returns an error if any of the nodes has an unknown bucket.
@@ -237,7 +234,7 @@ func (u *UnknownBuckets) changeIgnored(ctx context.Context, edit func([]string) 
 	defer u.ignoring.Unlock()
 	ctx, cancel := context.WithTimeout(ctx, catalog.RecordLimit)
 	defer cancel()
-	before, err := u.ignored(ctx)
+	before, _, err := u.ignored().Read(ctx)
 	if err != nil {
 		return err
 	}
@@ -245,5 +242,5 @@ func (u *UnknownBuckets) changeIgnored(ctx context.Context, edit func([]string) 
 	if err != nil || len(after) == len(before) {
 		return err
 	}
-	return catalog.ReplaceJSON(ctx, u.configs.store, ignoredKey, after)
+	return u.ignored().Save(ctx, after)
 }

@@ -18,6 +18,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/planner"
 	"github.com/shearpin/shearpin/rebalance/internal/progress"
 	"github.com/shearpin/shearpin/rebalance/internal/rebalancer"
+	"github.com/shearpin/shearpin/rebalance/internal/record"
 	"github.com/shearpin/shearpin/rebalance/internal/util/errdata"
 	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 	"github.com/shearpin/shearpin/rebalance/store"
@@ -29,16 +30,9 @@ import (
 // orchestrator must have stopped in the middle of that rebalance. The record is then turned into a
 // report.
 
-const (
-	reportPrefix = "reports/"
-	runningKey   = "running"
-
-	recordSchema = 1
-)
+const recordSchema = 1
 
 // storedReport is a report together with its error, which the report's own JSON omits.
-//
-// Restoring an old backup of the store merely loses the later reports, which is harmless.
 type storedReport struct {
 	Schema int            `json:"schema"`
 	Report cluster.Report `json:"report"`
@@ -46,11 +40,6 @@ type storedReport struct {
 }
 
 // runningRecord is the record of a running rebalance, with its report so far.
-//
-// If the store is replaced with an older copy, the rebalance in this record may have ended long
-// ago, and the nodes that it was removing may be in use again. It must not be continued then. So
-// [Control.ForgetUnfinished] clears the field Unfinished, and the rebalance is only reported as
-// interrupted.
 type runningRecord struct {
 	Schema int             `json:"schema"`
 	Report cluster.Report  `json:"report"`
@@ -61,8 +50,8 @@ type runningRecord struct {
 }
 
 // reportKey returns the store key of a report. Keys sort by the time at which the rebalance began.
-func reportKey(r cluster.Report) string {
-	return fmt.Sprintf("%s%020d-%s", reportPrefix, r.Started.UnixNano(), r.ID)
+func reportKey(r cluster.Report) record.Key {
+	return record.Reports.Of(fmt.Sprintf("%020d-%s", r.Started.UnixNano(), r.ID))
 }
 
 // records manages the stored reports and the record of the running rebalance. Reports are saved in
@@ -105,11 +94,8 @@ func (r *records) saveEnd(ctx context.Context, report cluster.Report) error {
 // rebalance was interrupted.
 func (r *records) saveReport(ctx context.Context, report cluster.Report) error {
 	put := func(report cluster.Report) error {
-		value, err := json.Marshal(storedReport{Schema: recordSchema, Report: report, Err: catalog.Errors.Encode(report.Err)})
-		if err != nil {
-			return err
-		}
-		return r.put(ctx, reportKey(report), value)
+		stored := storedReport{Schema: recordSchema, Report: report, Err: catalog.Errors.Encode(report.Err)}
+		return record.At[storedReport](r.Store, reportKey(report)).Save(ctx, stored)
 	}
 	err := put(report)
 	if errors.Is(err, store.ErrTooLarge) {
@@ -133,22 +119,9 @@ func (r *records) saveReport(ctx context.Context, report cluster.Report) error {
 // storedReports returns the stored reports, oldest first. It sorts them by their revision in the
 // store, because their timestamps may come from different managers' clocks.
 func (r *records) storedReports(ctx context.Context) ([]store.Entry, error) {
-	entries, err := r.Store.List(ctx, reportPrefix)
+	entries, err := r.Store.List(ctx, record.Reports.Prefix())
 	slices.SortStableFunc(entries, func(a, b store.Entry) int { return cmp.Compare(a.Revision, b.Revision) })
 	return entries, err
-}
-
-// put writes a value unconditionally.
-func (r *records) put(ctx context.Context, key string, value []byte) error {
-	for {
-		_, revision, err := r.Store.Get(ctx, key)
-		if err != nil && !errors.Is(err, store.ErrNotFound) {
-			return err
-		}
-		if _, err = r.Store.CompareAndSet(ctx, key, value, revision); !errors.Is(err, store.ErrConflict) {
-			return err
-		}
-	}
 }
 
 // reports returns the most recent reports, newest first. It combines those that this process has in
@@ -169,8 +142,8 @@ func (r *records) reports(ctx context.Context) ([]cluster.Report, error) {
 }
 
 func decodeReport(entry store.Entry) (_ cluster.Report, ok bool) {
-	var stored storedReport
-	if json.Unmarshal(entry.Value, &stored) != nil || stored.Schema != recordSchema {
+	stored, err := record.Decode[storedReport](entry.Key, entry.Value)
+	if err != nil || stored.Schema != recordSchema {
 		return cluster.Report{}, false
 	}
 	stored.Report.Err = catalog.Errors.Decode(stored.Err)
@@ -209,13 +182,13 @@ func (r *records) lastReport(ctx context.Context) (*cluster.Report, error) {
 // saveRunning writes the record of a running rebalance. The last parameter is the state that
 // another manager needs to continue the rebalance, or nil if the rebalance can't be continued.
 func (r *records) saveRunning(ctx context.Context, kind rebalancer.Kind, report cluster.Report, next *unfinishedRebalance) error {
-	value, err := json.Marshal(runningRecord{Schema: recordSchema, Report: report, Kind: kind, Unfinished: next})
-	if err != nil {
-		return err
-	}
 	ctx, cancel := context.WithTimeout(ctx, catalog.RecordLimit)
 	defer cancel()
-	return r.put(ctx, runningKey, value)
+	return r.storedRunning().Save(ctx, runningRecord{Schema: recordSchema, Report: report, Kind: kind, Unfinished: next})
+}
+
+func (r *records) storedRunning() record.Record[runningRecord] {
+	return record.At[runningRecord](r.Store, record.Running)
 }
 
 // Begin writes the record of a rebalance that is starting. If the rebalance should be continued
@@ -254,18 +227,18 @@ func (r *records) Begin(ctx context.Context, request rebalancer.Order, report cl
 // longer exists, which means that the rebalance has ended. It leaves the list of moves out of the
 // report, because the record is rewritten for each bucket, and so must stay small.
 func (r *records) Update(ctx context.Context, report cluster.Report) error {
-	return r.editRunning(ctx, report.ID, func(record *runningRecord) {
-		report.RetryOf = record.Report.RetryOf
-		record.Report = progress.WithoutMoves(report)
+	return r.editRunning(ctx, report.ID, func(running *runningRecord) {
+		report.RetryOf = running.Report.RetryOf
+		running.Report = progress.WithoutMoves(report)
 	})
 }
 
 // recordCommand records the effect of a command to the rebalance, so that the next
 // manager follows it too.
 func (r *records) recordCommand(ctx context.Context, id string, set func(*unfinishedRebalance)) error {
-	return r.editRunning(ctx, id, func(record *runningRecord) {
-		if record.Unfinished != nil {
-			set(record.Unfinished)
+	return r.editRunning(ctx, id, func(running *runningRecord) {
+		if running.Unfinished != nil {
+			set(running.Unfinished)
 		}
 	})
 }
@@ -273,42 +246,29 @@ func (r *records) recordCommand(ctx context.Context, id string, set func(*unfini
 func (r *records) editRunning(ctx context.Context, id string, edit func(*runningRecord)) error {
 	ctx, cancel := context.WithTimeout(ctx, catalog.RecordLimit)
 	defer cancel()
-	for {
-		before, revision, err := r.Store.Get(ctx, runningKey)
-		if err != nil {
-			return err
+	_, _, err := r.storedRunning().Update(ctx, func(running *runningRecord, revision uint64) (record.Outcome, error) {
+		switch {
+		case revision == 0:
+			return record.Leave, store.ErrNotFound
+		case running.Report.ID != id:
+			return record.Leave, store.ErrConflict
 		}
-		var record runningRecord
-		if json.Unmarshal(before, &record) != nil || record.Report.ID != id {
-			return store.ErrConflict
-		}
-		edit(&record)
-		value, err := json.Marshal(record)
-		if err != nil {
-			return err
-		}
-		if _, err = r.Store.CompareAndSet(ctx, runningKey, value, revision); !errors.Is(err, store.ErrConflict) {
-			return err
-		}
-	}
+		edit(running)
+		return record.Put, nil
+	})
+	return err
 }
 
 // running returns the record of the running rebalance.
-func (r *records) running(ctx context.Context) (record runningRecord, ok bool, err error) {
-	value, _, err := r.Store.Get(ctx, runningKey)
-	if errors.Is(err, store.ErrNotFound) {
-		return record, false, nil
+func (r *records) running(ctx context.Context) (_ runningRecord, ok bool, err error) {
+	running, revision, err := r.storedRunning().Read(ctx)
+	if err != nil || revision == 0 {
+		return runningRecord{}, false, err
 	}
-	if err != nil {
-		return record, false, err
+	if running.Schema != recordSchema {
+		return runningRecord{}, false, &store.SchemaError{Key: record.Running.String(), Found: running.Schema}
 	}
-	if err := json.Unmarshal(value, &record); err != nil {
-		return runningRecord{}, false, &store.CorruptError{Key: runningKey, Err: err}
-	}
-	if record.Schema != recordSchema {
-		return runningRecord{}, false, &store.SchemaError{Key: runningKey, Found: record.Schema}
-	}
-	return record, true, nil
+	return running, true, nil
 }
 
 // forget deletes the record of a rebalance that will not be continued after all.
@@ -322,24 +282,16 @@ func (r *records) forget(id string) {
 	})
 }
 
-// clearRunning deletes the record of the running rebalance if it has this ID.
+// clearRunning deletes the record of the running rebalance if it has this ID, or is unreadable.
 func (r *records) clearRunning(ctx context.Context, id string) error {
-	for {
-		value, revision, err := r.Store.Get(ctx, runningKey)
-		if errors.Is(err, store.ErrNotFound) {
-			return nil
+	_, _, err := record.At[[]byte](r.Store, record.Running).Update(ctx, func(stored *[]byte, _ uint64) (record.Outcome, error) {
+		var running runningRecord
+		if json.Unmarshal(*stored, &running) == nil && running.Report.ID != id {
+			return record.Leave, nil
 		}
-		if err != nil {
-			return err
-		}
-		var record runningRecord
-		if json.Unmarshal(value, &record) == nil && record.Report.ID != id {
-			return nil
-		}
-		if err = r.Store.Delete(ctx, runningKey, revision); !errors.Is(err, store.ErrConflict) {
-			return err
-		}
-	}
+		return record.Remove, nil
+	})
+	return err
 }
 
 // interruptedReport checks whether the previous orchestrator stopped in the middle of a rebalance,
@@ -352,7 +304,7 @@ func (r *records) clearRunning(ctx context.Context, id string) error {
 func (r *records) interruptedReport(ctx context.Context, now time.Time) (_ runningRecord, found bool, err error) {
 	ctx, cancel := context.WithTimeout(ctx, catalog.RecordLimit)
 	defer cancel()
-	record, recorded, err := r.running(ctx)
+	running, recorded, err := r.running(ctx)
 	if err != nil {
 		return runningRecord{}, false, err
 	}
@@ -361,29 +313,29 @@ func (r *records) interruptedReport(ctx context.Context, now time.Time) (_ runni
 		return runningRecord{}, false, err
 	}
 	ended := func(id string) int { return slices.IndexFunc(known, func(r cluster.Report) bool { return r.ID == id }) }
-	if i := ended(record.Report.ID); recorded && i >= 0 {
-		if known[i].Outcome == cluster.Interrupted && record.Unfinished != nil && !record.Unfinished.Stopping && r.Resumes() {
+	if i := ended(running.Report.ID); recorded && i >= 0 {
+		if known[i].Outcome == cluster.Interrupted && running.Unfinished != nil && !running.Unfinished.Stopping && r.Resumes() {
 			// An earlier manager has already reported this rebalance as interrupted, but was lost
 			// before it could continue it. Continue it now, without a second report.
-			return runningRecord{Report: known[i], Kind: record.Kind, Unfinished: record.Unfinished}, false, nil
+			return runningRecord{Report: known[i], Kind: running.Kind, Unfinished: running.Unfinished}, false, nil
 		}
 		// The rebalance has ended and has its report, but the record that marks it as running
 		// wasn't deleted.
-		if err := r.clearRunning(ctx, record.Report.ID); err != nil {
+		if err := r.clearRunning(ctx, running.Report.ID); err != nil {
 			return runningRecord{}, false, err
 		}
-		recorded, record = false, runningRecord{}
+		recorded, running = false, runningRecord{}
 	}
 	// The orchestrator may have crashed after it accepted a rebalance, but before that rebalance
 	// was recorded in the store. The snapshot, which survives the crash, still knows of it.
 	if current := r.Snapshot.currentRun(); !recorded && current != nil && ended(current.id) < 0 {
-		record = runningRecord{Report: cluster.Report{ID: current.id, Started: current.started}, Kind: current.kind}
+		running = runningRecord{Report: cluster.Report{ID: current.id, Started: current.started}, Kind: current.kind}
 		recorded = true
 	}
 	if !recorded {
 		return runningRecord{}, false, nil
 	}
-	report, next := record.Report, record.Unfinished
+	report, next := running.Report, running.Unfinished
 	report.Buckets = slices.Clone(report.Buckets)
 	report.Outcome, report.Ended = cluster.Interrupted, now
 	report.Err = &cluster.RebalanceError{Err: cluster.ErrInterrupted}
@@ -408,12 +360,12 @@ func (r *records) interruptedReport(ctx context.Context, now time.Time) (_ runni
 		}
 	}
 	if next == nil || !r.Resumes() || !next.shouldRestart(report) {
-		return runningRecord{Report: report, Kind: record.Kind}, true, r.saveEnd(ctx, report)
+		return runningRecord{Report: report, Kind: running.Kind}, true, r.saveEnd(ctx, report)
 	}
-	if err := r.saveRunning(ctx, record.Kind, record.Report, next); err != nil {
+	if err := r.saveRunning(ctx, running.Kind, running.Report, next); err != nil {
 		return runningRecord{}, false, err
 	}
-	return runningRecord{Report: report, Kind: record.Kind, Unfinished: next}, true, r.saveReport(ctx, report)
+	return runningRecord{Report: report, Kind: running.Kind, Unfinished: next}, true, r.saveReport(ctx, report)
 }
 
 // chainsLeft returns the map that a rebalance was moving a bucket to, and how many chains still

@@ -11,6 +11,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
 	"github.com/shearpin/shearpin/rebalance/internal/rebalancer"
+	"github.com/shearpin/shearpin/rebalance/internal/record"
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/test/support/wiretest"
 )
@@ -109,7 +110,7 @@ func TestTheLastReportFollowsTheStoreAndIsDecodedOnce(t *testing.T) {
 	for _, id := range []string{"r1", "r2"} {
 		buckets := []cluster.BucketReport{{Name: "b", VBuckets: make([]cluster.VBucketReport, 20)}}
 		require.NoError(t, r.saveEnd(t.Context(), cluster.Report{ID: id, Buckets: buckets}))
-		require.NoError(t, r.put(t.Context(), reportPrefix+"damaged", []byte("{")))
+		require.NoError(t, record.At[[]byte](r.Store, record.Reports.Of("damaged")).Save(t.Context(), []byte("{")))
 		first := last()
 		assert.Equal(t, id, first.ID)
 		assert.Empty(t, first.Buckets[0].VBuckets)

@@ -13,12 +13,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// record is the progress of one bucket's background comparison, from which the next vbucket to
+// progress is the state of one bucket's background comparison, from which the next vbucket to
 // compare is chosen. It is kept in the store.
-//
-// An outdated record, from a restored store, does little harm: some comparisons are repeated, and
-// the last pass over the bucket looks older than it is.
-type record struct {
+type progress struct {
 	UUID string `json:"uuid"`
 	// Since is when the record was created.
 	Since time.Time `json:"since"`
@@ -38,7 +35,7 @@ type record struct {
 	Ended     time.Time `json:"ended,omitzero"`
 	Completed time.Time `json:"completed,omitzero"`
 
-	// These fields hold earlier facts about the bucket, so that [record.observe] can notice
+	// These fields hold earlier facts about the bucket, so that [progress.observe] can notice
 	// changes:
 	//   - Limits has the bucket's maximum TTLs.
 	//   - Servers lists the bucket's servers.
@@ -88,9 +85,9 @@ func mayRead(state cluster.NodeState, problem cluster.NodeProblem) bool {
 //   - A maximum TTL was raised, and some copies may have missed the change.
 //   - A node has returned, possibly with its old copies.
 //   - Copies that were found to differ may have been moved or rebuilt.
-func (r *record) observe(f facts) {
+func (r *progress) observe(f facts) {
 	if r.UUID != f.doc.UUID || r.Since.IsZero() {
-		*r = record{UUID: f.doc.UUID, Since: f.now, Stepped: f.now, Limits: f.limits}
+		*r = progress{UUID: f.doc.UUID, Since: f.now, Stepped: f.now, Limits: f.limits}
 	}
 	if r.Stepped.After(f.now) { // the previous manager's clock was ahead
 		r.Stepped = f.now
@@ -121,7 +118,7 @@ func (r *record) observe(f facts) {
 	}
 }
 
-func (r *record) hurry(vb uint16) {
+func (r *progress) hurry(vb uint16) {
 	if !slices.Contains(r.Urgent, vb) {
 		r.Urgent = append(r.Urgent, vb)
 	}
@@ -137,7 +134,7 @@ func without(vbs []uint16, vb uint16) []uint16 {
 //
 // At each step of the regular pass, take also schedules a retry of one vbucket that couldn't be
 // compared earlier, by adding it to r.Urgent.
-func (r *record) take(f facts, gap time.Duration) (vb uint16, due bool) {
+func (r *progress) take(f facts, gap time.Duration) (vb uint16, due bool) {
 	now := f.now
 	waited := now.Sub(r.Stepped)
 	if len(r.Urgent) > 0 && (waited < gap || !r.WasUrgent) {
@@ -168,8 +165,8 @@ func isSkipped(d cluster.ReplicaDifference) bool {
 	return d.Documents == 0 && !isEmptySlot
 }
 
-// handleCompared records the result of comparing a vbucket that [record.take] has returned.
-func (r *record) handleCompared(vb uint16, result []cluster.ReplicaDifference) {
+// handleCompared records the result of comparing a vbucket that [progress.take] has returned.
+func (r *progress) handleCompared(vb uint16, result []cluster.ReplicaDifference) {
 	isComplete := true
 	for _, d := range result {
 		if isSkipped(d) {
@@ -188,6 +185,6 @@ func (r *record) handleCompared(vb uint16, result []cluster.ReplicaDifference) {
 	}
 }
 
-func (r *record) status(now time.Time, interval time.Duration) *cluster.Comparison {
+func (r *progress) status(now time.Time, interval time.Duration) *cluster.Comparison {
 	return &cluster.Comparison{Completed: r.Completed, Problem: r.Problem, Overdue: now.Sub(cmp.Or(r.Completed, r.Since))/2 > interval}
 }

@@ -19,7 +19,7 @@ import (
 
 // bucket has four vbuckets, which are compared an hour apart.
 type bucket struct {
-	record
+	progress
 	facts
 	results map[uint16][]cluster.ReplicaDifference
 }
@@ -132,8 +132,8 @@ func TestStoredRecordsStillOpen(t *testing.T) {
 	stored, err := os.ReadFile("testdata/0.9.json")
 	require.NoError(t, err)
 	b := newBucket()
-	require.NoError(t, json.Unmarshal(stored, &b.record))
-	again, err := json.Marshal(b.record)
+	require.NoError(t, json.Unmarshal(stored, &b.progress))
+	again, err := json.Marshal(b.progress)
 	require.NoError(t, err)
 	migrated := regexp.MustCompile(`"differences":.*`) // package store turns them into findings
 	assert.JSONEq(t, migrated.ReplaceAllString(string(stored), ""), string(again))

@@ -28,6 +28,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/health"
 	"github.com/shearpin/shearpin/rebalance/internal/maxttl"
 	"github.com/shearpin/shearpin/rebalance/internal/nodes"
+	"github.com/shearpin/shearpin/rebalance/internal/record"
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
 	"github.com/shearpin/shearpin/rebalance/internal/util/deep"
 	"github.com/shearpin/shearpin/rebalance/internal/util/timing"
@@ -39,8 +40,6 @@ import (
 const Name = "scrubber"
 
 const (
-	// keyPrefix plus a bucket's name is the store key of that bucket's [record].
-	keyPrefix = "scrub/"
 	// minPollInterval and maxPollInterval bound the time between two calls of [process.round].
 	minPollInterval, maxPollInterval = 10 * time.Millisecond, 5 * time.Second
 	// yieldInterval is how often a running comparison checks whether it has to be aborted, for
@@ -73,9 +72,9 @@ type Scrubber struct {
 }
 
 // read returns a bucket's record, which is empty if there is none.
-func (s *Scrubber) read(ctx context.Context, bucket string) (r record, err error) {
-	_, err = catalog.ReadJSON(ctx, s.Store, keyPrefix+bucket, &r)
-	return r, catalog.IgnoreNotFound(err)
+func (s *Scrubber) read(ctx context.Context, bucket string) (progress, error) {
+	r, _, err := record.At[progress](s.Store, record.Scrub.Of(bucket)).Read(ctx)
+	return r, err
 }
 
 // Status returns the results for a bucket, or nil if its copies aren't compared and it has no
@@ -221,7 +220,7 @@ func (p *process) advanceAll(ctx context.Context, docs []store.BucketDoc) (pause
 }
 
 // advance compares the copies of a bucket's next vbucket, if one is due, and stores the progress in
-// the bucket's [record]. The given duration is the time from one vbucket's turn to the next.
+// the bucket's [progress]. The given duration is the time from one vbucket's turn to the next.
 //
 // The last argument says whether the scrubber's [restPeriod] is over. Until it is, advance only
 // updates the record.
@@ -255,17 +254,20 @@ func (p *process) advance(ctx context.Context, bucket string, gap time.Duration,
 }
 
 // save stores a record, unless it is unchanged.
-func (p *process) save(ctx context.Context, bucket string, r record) error {
+func (p *process) save(ctx context.Context, bucket string, r progress) error {
 	ctx, cancel := context.WithTimeout(ctx, catalog.RecordLimit)
 	defer cancel()
 	value, err := json.Marshal(r)
 	if err != nil {
 		return err
 	}
-	stored, revision, err := p.Store.Get(ctx, keyPrefix+bucket)
-	if catalog.IgnoreNotFound(err) == nil && !bytes.Equal(value, stored) {
-		_, err = p.Store.CompareAndSet(ctx, keyPrefix+bucket, value, revision)
-	}
+	_, _, err = record.At[[]byte](p.Store, record.Scrub.Of(bucket)).Update(ctx, func(stored *[]byte, _ uint64) (record.Outcome, error) {
+		if bytes.Equal(value, *stored) {
+			return record.Leave, nil
+		}
+		*stored = value
+		return record.Put, nil
+	})
 	return err
 }
 
@@ -304,9 +306,9 @@ func (p *process) forgetDeleted(ctx context.Context, docs []store.BucketDoc) err
 	isDeleted := func(bucket string) bool {
 		return !slices.ContainsFunc(docs, func(doc store.BucketDoc) bool { return doc.Name == bucket })
 	}
-	entries, err := p.Store.List(ctx, keyPrefix)
+	entries, err := p.Store.List(ctx, record.Scrub.Prefix())
 	for _, entry := range entries {
-		if isDeleted(entry.Key[len(keyPrefix):]) {
+		if bucket, _ := record.Scrub.Name(entry.Key); isDeleted(bucket) {
 			err = errors.Join(err, p.Store.Delete(ctx, entry.Key, entry.Revision))
 		}
 	}

@@ -20,8 +20,6 @@ import (
 // a name is only used again once they are gone.
 
 const (
-	// RemovedKey is the key under which the store has the names of removed users, oldest first.
-	RemovedKey = "removed_users"
 	maxRemoved = 2 * maxUsers
 	// loginsTimeout limits the question for a node's logins, which comes before a delivery.
 	loginsTimeout = 3 * time.Second

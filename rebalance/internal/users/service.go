@@ -25,8 +25,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
-// Name is the name of the process, and the key of the list in the store.
-const Name = mirror.UsersKey
+// Name is the name of the process.
+const Name = "users"
 
 // Service changes the list of users, and delivers it to the nodes. If the store has no list at all,
 // Service delivers nothing. Otherwise a manager that starts with an empty store would wipe the

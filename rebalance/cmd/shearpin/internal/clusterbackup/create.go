@@ -18,8 +18,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/advice"
 	"github.com/shearpin/shearpin/rebalance/internal/backup"
+	"github.com/shearpin/shearpin/rebalance/internal/record"
 	defaults "github.com/shearpin/shearpin/rebalance/internal/settings"
-	"github.com/shearpin/shearpin/rebalance/internal/users"
 	"github.com/shearpin/shearpin/rebalance/internal/util/atomicfile"
 	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 	"github.com/shearpin/shearpin/rebalance/internal/util/timing"
@@ -225,9 +225,7 @@ func usersIn(ctx context.Context, storeBackup io.Reader) (accounts []byte, err e
 	if err := store.Restore(ctx, storeBackup, restored); err != nil {
 		return nil, err
 	}
-	if accounts, _, err = restored.Get(ctx, users.Name); errors.Is(err, store.ErrNotFound) {
-		return nil, nil
-	}
+	accounts, _, err = record.At[[]byte](restored, record.Users).Read(ctx)
 	return accounts, err
 }
 

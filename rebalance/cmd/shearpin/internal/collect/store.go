@@ -9,7 +9,7 @@ import (
 	"os"
 	"path/filepath"
 
-	"github.com/shearpin/shearpin/rebalance/internal/users"
+	"github.com/shearpin/shearpin/rebalance/internal/record"
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
@@ -46,7 +46,7 @@ func Store(ctx context.Context, path string, w io.Writer) (err error) {
 			Value json.RawMessage `json:"value,omitempty"`
 			Bytes int             `json:"bytes"`
 		}{entry.Key, entry.Value, len(entry.Value)}
-		if !json.Valid(entry.Value) || entry.Key == users.Name { // hashes allow guessing passwords
+		if !json.Valid(entry.Value) || entry.Key == record.Users.String() { // hashes allow guessing passwords
 			line.Value = nil
 		}
 		if err := lines.Encode(line); err != nil {

@@ -12,9 +12,9 @@ import (
 	"time"
 
 	"github.com/shearpin/shearpin/rebalance"
-	"github.com/shearpin/shearpin/rebalance/internal/catalog"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 	"github.com/shearpin/shearpin/rebalance/internal/nodes"
+	"github.com/shearpin/shearpin/rebalance/internal/record"
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
 	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 	"github.com/shearpin/shearpin/rebalance/internal/util/resolve"
@@ -24,9 +24,6 @@ import (
 
 // Lost lists the nodes that were declared lost the last time that the cluster was rebuilt from its
 // survivors. It is saved in the store once those nodes have been failed over.
-//
-// Managers only use it to warn the operator if a lost machine comes back, so a stale or missing
-// record does little harm.
 type Lost struct {
 	Nodes []rebalance.Node `json:"nodes"`
 	// WatchUntil is when managers stop probing the lost nodes' addresses, which may be reassigned
@@ -35,16 +32,17 @@ type Lost struct {
 }
 
 const (
-	lostKey      = "lost-machines"
 	watchFor     = 30 * 24 * time.Hour
 	probeTimeout = 3 * time.Second
 )
 
 // ReadLost returns nil if the cluster has never been recovered.
 func ReadLost(ctx context.Context, s store.Store) (*Lost, error) {
-	record := catalog.Keep[Lost](s, lostKey)
-	err := record.Load(ctx)
-	return record.Last(), err
+	lost, revision, err := record.At[Lost](s, record.LostMachines).Read(ctx)
+	if err != nil || revision == 0 {
+		return nil, err
+	}
+	return &lost, nil
 }
 
 // Answering finds lost machines that have come back. It returns the lost nodes whose addresses
@@ -105,7 +103,7 @@ func Run(ctx context.Context, config rebalance.Config, old store.Store, survivor
 			func() error { return failOver(ctx, cluster, slices.Sorted(maps.Keys(buckets)), settings.NamesOf(lost)) }); err != nil {
 			return err
 		}
-		if err := catalog.Keep[Lost](config.Store, lostKey).Save(ctx, Lost{lost, time.Now().Add(watchFor)}); err != nil {
+		if err := record.At[Lost](config.Store, record.LostMachines).Save(ctx, Lost{lost, time.Now().Add(watchFor)}); err != nil {
 			return err
 		}
 	}
@@ -153,24 +151,22 @@ type identity struct {
 // a possibly outdated store or from this machine's clock, so it may well be lower. But agents only
 // compare terms that belong to the same cluster UUID.
 func changeUUID(ctx context.Context, s store.Store, survivors []string) error {
-	kept := catalog.Keep[identity](s, "identity")
-	if err := kept.Load(ctx); err != nil || kept.Last() == nil {
-		return err
-	}
-	next := *kept.Last()
-	next.Former = append(next.Former, next.UUID)
-	next.UUID, next.FormerNodes = nodes.NewUUID(), survivors
-	return kept.Save(ctx, next)
+	_, _, err := record.At[identity](s, record.Identity).Update(ctx, func(known *identity, revision uint64) (record.Outcome, error) {
+		if revision == 0 {
+			return record.Leave, nil
+		}
+		known.Former = append(known.Former, known.UUID)
+		known.UUID, known.FormerNodes = nodes.NewUUID(), survivors
+		return record.Put, nil
+	})
+	return err
 }
 
 // fill copies the contents of the old store into the new store, unless an earlier attempt has done
 // so. If the old store has a [Lost] record, fill deletes that record first.
 func fill(ctx context.Context, fresh, old store.Store) error {
-	_, revision, err := old.Get(ctx, lostKey)
-	if err == nil { // the record of an earlier recovery would pass for this one's
-		err = old.Delete(ctx, lostKey, revision)
-	}
-	if err != nil && !errors.Is(err, store.ErrNotFound) {
+	// The record of an earlier recovery would pass for this one's.
+	if err := record.At[Lost](old, record.LostMachines).Delete(ctx); err != nil {
 		return err
 	}
 	var backup bytes.Buffer
