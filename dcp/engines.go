@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/shearpin/shearpin/dcp/kv"
+	"github.com/shearpin/shearpin/dcp/kv/stat"
 	"github.com/shearpin/shearpin/dcp/mcbp"
 )
 
@@ -80,12 +81,9 @@ func (e engines) admits(ctx context.Context, node string) bool {
 		return false
 	}
 	defer client.Close()
-	shut := false
-	err = client.Stats(ctx, "", func(key, value string) {
-		shut = shut || (key == "ep_degraded_mode" && value != "false" && value != "0")
-	})
+	stats, err := stat.Read(ctx, client, "", stat.Degraded)
 	var refused mcbp.Status
-	return !shut && (err == nil || errors.As(err, &refused))
+	return !stats.RefusesClients() && (err == nil || errors.As(err, &refused))
 }
 
 func (e engines) connections(ctx context.Context, node string) ([]kv.DCPConnection, error) {

@@ -11,6 +11,7 @@ import (
 
 	"github.com/shearpin/shearpin/actors/task"
 	"github.com/shearpin/shearpin/dcp/kv"
+	"github.com/shearpin/shearpin/dcp/kv/stat"
 	"github.com/shearpin/shearpin/rebalance/internal/bucketadmin"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
 	"github.com/shearpin/shearpin/rebalance/internal/collections"
@@ -163,7 +164,7 @@ func (p *clientPort) Engines(ctx context.Context, bucket string) (all []mgmt.Eng
 	if err != nil {
 		return nil, err
 	}
-	stats, _ := engineconn.Each(doc.Servers, func(node string) (map[string]string, error) {
+	stats, _ := engineconn.Each(doc.Servers, func(node string) (stat.Set, error) {
 		return nodes.StatsOn(ctx, p.nodes.Guard.SendFor(nodes.Look), enginesTimeout, node, bucket, "")
 	})
 	addrs := map[string]string{}

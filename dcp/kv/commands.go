@@ -12,6 +12,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/shearpin/shearpin/dcp/kv/stat"
 	"github.com/shearpin/shearpin/dcp/mcbp"
 )
 
@@ -174,36 +175,25 @@ type Warmup struct {
 // Warmup returns the warm-up progress of the selected bucket. A bucket that stores nothing on disk
 // is always complete.
 func (c *Client) Warmup(ctx context.Context) (Warmup, error) {
-	var w Warmup
-	reported, counts := map[string]bool{}, map[string]uint64{}
-	err := c.Stats(ctx, "warmup", func(key, value string) {
-		reported[key] = true
-		switch key {
-		case "ep_warmup_oom", "ep_warmup_key_count", "ep_warmup_estimated_key_count":
-			counts[key], _ = strconv.ParseUint(value, 10, 64) // the estimate may be "unknown"
-		case "ep_warmup_thread":
-			w.Complete = value == "complete"
-		case "ep_warmup_state":
-			w.State = value
-		}
-	})
+	stats, err := stat.Read(ctx, c, "warmup")
 	if errors.Is(err, mcbp.StatusKeyNotFound) {
 		return Warmup{Complete: true}, nil
 	}
-	// ep_warmup_oom also counts values that didn't fit, which is harmless because they are read
-	// from disk on demand. With full eviction, the same is true of keys.
-	if err == nil && counts["ep_warmup_oom"] > 0 && counts["ep_warmup_key_count"] < counts["ep_warmup_estimated_key_count"] {
-		w.OutOfMemory = true
-		err = c.Stats(ctx, "config", func(key, value string) {
-			if key == "ep_item_eviction_policy" && value == "full_eviction" {
-				w.OutOfMemory = false
-			}
-		})
+	w := Warmup{Complete: stats[stat.WarmupThread] == "complete", State: stats[stat.WarmupState]}
+	// The engine also counts values that didn't fit, which is harmless because they are read from
+	// disk on demand. With full eviction, the same is true of keys.
+	if err == nil && stats.Uint(stat.WarmupOutOfMemory) > 0 && stats.Uint(stat.WarmupKeys) < stats.Uint(stat.WarmupExpectedKeys) {
+		var config stat.Set
+		config, err = stat.Read(ctx, c, "config", stat.EvictionPolicy)
+		w.OutOfMemory = !config.HasFullEviction()
 	}
 	if err != nil {
 		return w, err
 	}
-	return w, missingStat("warmup", reported, "ep_warmup_thread")
+	if stats[stat.WarmupThread] == "" {
+		return w, missingStat("warmup", nil, stat.WarmupThread)
+	}
+	return w, nil
 }
 
 // SetQuota changes the memory quota of the selected bucket, in bytes. The change lasts until the
@@ -570,20 +560,12 @@ func lacksSystemScope(err error) error {
 // FileSize is the size of a vbucket's file, and how much of it is live data, in bytes.
 type FileSize struct{ File, Data uint64 }
 
-// couchstore is the engines' name for the only storage backend that does not compact automatically.
-const couchstore = "couchdb"
-
 // VBucketFiles returns the file sizes of the selected bucket's vbuckets, for deciding which files
 // to compact. The map is empty if the storage backend compacts on its own or has no files. The node
 // opens every file to answer.
 func (c *Client) VBucketFiles(ctx context.Context) (map[uint16]FileSize, error) {
-	backend := ""
-	err := c.Stats(ctx, "config", func(key, value string) {
-		if key == "ep_backend" {
-			backend = value
-		}
-	})
-	if err != nil || backend != couchstore {
+	config, err := stat.Read(ctx, c, "config", stat.Backend)
+	if err != nil || !config.IsCouchstore() {
 		return nil, err
 	}
 	files := map[uint16]FileSize{}

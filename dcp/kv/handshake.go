@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/shearpin/shearpin/actors/task"
+	"github.com/shearpin/shearpin/dcp/kv/stat"
 	"github.com/shearpin/shearpin/dcp/mcbp"
 )
 
@@ -399,8 +400,8 @@ func (h *handshake) checkBucket(open DCPOpen) error {
 	if !open.RequireTraffic {
 		return nil
 	}
-	degraded, err := h.stat("", "ep_degraded_mode")
-	if err == nil && !slices.Contains([]string{"", "false", "0"}, degraded) {
+	degraded, err := h.stat("", stat.Degraded)
+	if err == nil && (stat.Set{stat.Degraded: degraded}).RefusesClients() {
 		return errNoTraffic
 	}
 	if err != nil || open.Role != Producer {

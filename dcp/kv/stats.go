@@ -11,6 +11,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/shearpin/shearpin/dcp/kv/stat"
 	"github.com/shearpin/shearpin/dcp/mcbp"
 )
 
@@ -73,7 +74,7 @@ func eachStat(frames []byte, fn func(key, value string) error) error {
 func (c *Client) vbStats(ctx context.Context, group string, vb uint16, fn func(vb uint16, name, value string) error) error {
 	p := &mcbp.Packet{Opcode: mcbp.OpStat, Key: []byte(group), VBucket: vb}
 	return c.stats(ctx, p, func(key, value string) error {
-		vb, name, ok := cutVBucket(key)
+		vb, name, ok := stat.CutVBucket(key)
 		if !ok {
 			return nil
 		}
@@ -82,13 +83,6 @@ func (c *Client) vbStats(ctx context.Context, group string, vb uint16, fn func(v
 		}
 		return nil
 	})
-}
-
-func cutVBucket(key string) (vb uint16, name string, ok bool) {
-	number, ok := strings.CutPrefix(key, "vb_")
-	number, name, _ = strings.Cut(number, ":")
-	n, err := strconv.ParseUint(number, 10, 16)
-	return uint16(n), name, ok && err == nil
 }
 
 // VBucketInfo describes one copy of a vbucket.

@@ -16,7 +16,7 @@ import (
 var layers = [][]string{
 	{"dcp/mcbp", "actors/task"},
 	{"dcp/kvnode/internal/disk", "dcp/kvnode/internal/subdoc"},
-	{"dcp/kvnode"}, // so that it shares nothing but the wire format with the code that is tested against it
+	{"dcp/kvnode", "dcp/kv/stat"}, // the node shares nothing but the wire format with the code that is tested against it
 	{"dcp/kvnode/fault", "dcp/kv", "dcp/relay", "actors"},
 	{"actors/actortest", "supervisor"},
 	{"supervisor/metrics", "dcp"},

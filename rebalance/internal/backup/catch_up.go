@@ -164,7 +164,7 @@ func (c *catchUp) resume(ctx context.Context) (bool, error) {
 		return false, err
 	}
 	config, err := c.bucket.readConfig(ctx)
-	if err != nil || c.TombstoneEdit != c.bucket.tombstoneEdit || config.mayPurgeWithin(time.Since(c.Checked)) {
+	if err != nil || c.TombstoneEdit != c.bucket.tombstoneEdit || mayPurgeWithin(config, time.Since(c.Checked)) {
 		return false, err
 	}
 	if err := c.readTarget(ctx); err != nil || c.target.hasRolledBack() {

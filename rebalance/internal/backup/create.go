@@ -236,7 +236,7 @@ func (c *creation) begin(ctx context.Context, folder string, when Schedule, now 
 		// incremental backup would miss those deletions. We can't count on the engine to demand a
 		// rollback: a vbucket copy that was built after the purge doesn't know about it.
 		mayHavePurgedSince := func(x *index) bool {
-			return x.TombstoneEdit != c.bucket.tombstoneEdit || config.mayPurgeWithin(now.Sub(x.Started))
+			return x.TombstoneEdit != c.bucket.tombstoneEdit || mayPurgeWithin(config, now.Sub(x.Started))
 		}
 		if pi.base != nil && mayHavePurgedSince(pi.base.newest().index) {
 			if when.Keep > 0 && pi.plan().Parent != "" {

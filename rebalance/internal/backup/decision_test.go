@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"pgregory.net/rapid"
 
+	"github.com/shearpin/shearpin/dcp/kv/stat"
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	_ "github.com/shearpin/shearpin/test/seeds"
 )
@@ -173,7 +174,7 @@ func TestARestoredWriteIsConfirmedOnlyIfItsHistoryIsPersisted(t *testing.T) {
 }
 
 func TestABackupFromTheFutureMayBeOlderThanThePurgeAge(t *testing.T) {
-	config := engineConfig{"ep_persistent_metadata_purge_age": "86400"}
-	assert.False(t, config.mayPurgeWithin(time.Hour))
-	assert.True(t, config.mayPurgeWithin(-time.Hour))
+	config := stat.Set{"ep_persistent_metadata_purge_age": "86400"}
+	assert.False(t, mayPurgeWithin(config, time.Hour))
+	assert.True(t, mayPurgeWithin(config, -time.Hour))
 }

@@ -4,10 +4,9 @@ import (
 	"context"
 	"fmt"
 	"maps"
-	"strconv"
 	"strings"
 
-	"github.com/shearpin/shearpin/dcp/kv"
+	"github.com/shearpin/shearpin/dcp/kv/stat"
 	"github.com/shearpin/shearpin/rebalance/internal/route"
 )
 
@@ -38,14 +37,11 @@ func (b *bucket) readCache(ctx context.Context, wants func(vb uint16) bool) (usa
 				continue
 			}
 			asked[addr] = true
-			stats := map[string]string{}
-			err := b.routes.Attempt(ctx, m, addr, func(ctx context.Context, node *kv.Client) error {
-				return node.Stats(ctx, "", func(key, value string) { stats[key] = value })
-			})
+			stats, err := b.statsOf(ctx, m, addr, "")
 			switch {
 			case err != nil:
 				failed = err
-			case stats["ep_bucket_type"] != "ephemeral" || stats["ep_ephemeral_full_policy"] != "auto_delete":
+			case !stats.IsCache():
 				usage = nil
 				return 0, nil
 			default:
@@ -60,18 +56,14 @@ func (b *bucket) readCache(ctx context.Context, wants func(vb uint16) bool) (usa
 	return usage, nil
 }
 
-func (u *cacheUsage) add(addr string, stats map[string]string) {
-	number := func(key string) uint64 {
-		n, _ := strconv.ParseUint(stats[key], 10, 64) // a missing statistic counts as 0
-		return n
-	}
+func (u *cacheUsage) add(addr string, stats stat.Set) {
 	for key := range stats {
-		if strings.HasSuffix(key, "_auto_delete_count") && number(key) > 0 {
-			u.evictions[addr] += number(key)
+		if strings.HasSuffix(key, "_auto_delete_count") && stats.Uint(key) > 0 {
+			u.evictions[addr] += stats.Uint(key)
 		}
 	}
-	u.documents += number("curr_items")
-	u.isEvicting = u.isEvicting || number("mem_used") > number("ep_mem_high_wat")
+	u.documents += stats.Uint(stat.ActiveDocuments)
+	u.isEvicting = u.isEvicting || stats.Uint(stat.MemoryUsed) > stats.Uint(stat.HighWatermark)
 }
 
 // checkEvictions warns if an ephemeral bucket has evicted documents during the restore, or is about

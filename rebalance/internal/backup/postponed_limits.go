@@ -9,7 +9,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/shearpin/shearpin/dcp/kv"
+	"github.com/shearpin/shearpin/dcp/kv/stat"
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance/internal/collections"
 	"github.com/shearpin/shearpin/rebalance/internal/maxttl"
@@ -144,11 +144,8 @@ func (r *restoration) mayLimitDefault(ctx context.Context, seconds int64) bool {
 		return false
 	}
 	mayHaveDocuments := func(addr string) bool {
-		stats := map[string]string{}
-		err := r.bucket.routes.Attempt(ctx, m, addr, func(ctx context.Context, node *kv.Client) error {
-			return node.Stats(ctx, "", func(key, value string) { stats[key] = value })
-		})
-		return err != nil || stats["curr_items"] != "0"
+		stats, err := r.bucket.statsOf(ctx, m, addr, "")
+		return err != nil || stats[stat.ActiveDocuments] != "0"
 	}
 	return !slices.ContainsFunc(actives(m), mayHaveDocuments)
 }

@@ -8,11 +8,11 @@ import (
 	"fmt"
 	"maps"
 	"slices"
-	"strconv"
 	"sync"
 	"sync/atomic"
 	"time"
 
+	"github.com/shearpin/shearpin/dcp/kv/stat"
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance/internal/route"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
@@ -442,8 +442,8 @@ func (r *restoration) observe(ctx context.Context, m *route.Map, open []*receipt
 // readSettings reads the settings that a restore depends on.
 func (r *restoration) readSettings(ctx context.Context) error {
 	stats, err := r.bucket.readConfig(ctx)
-	r.diskless, r.lww = stats["ep_bucket_type"] == "ephemeral", stats["ep_conflict_resolution_type"] == "lww"
-	r.maxTTL, _ = strconv.ParseInt(stats["ep_max_ttl"], 10, 64) // 0 if it isn't reported
+	r.diskless, r.lww = stats.IsDiskless(), stats[stat.ConflictResolution] == "lww"
+	r.maxTTL = stats.Int(stat.MaxTTL)
 	if planned := r.policy.PlannedMaxTTL; planned != nil {
 		r.maxTTL = int64(*planned / time.Second)
 	}

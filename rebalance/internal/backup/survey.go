@@ -13,6 +13,7 @@ import (
 
 	"github.com/shearpin/shearpin/actors/task"
 	"github.com/shearpin/shearpin/dcp/kv"
+	"github.com/shearpin/shearpin/dcp/kv/stat"
 	"github.com/shearpin/shearpin/rebalance/internal/route"
 )
 
@@ -65,18 +66,11 @@ func Count(ctx context.Context, a Access) (documents uint64, err error) {
 	err = b.retry(ctx, 1, func(ctx context.Context, m *route.Map) (int, error) {
 		documents = 0
 		for _, addr := range actives(m) {
-			var items string
-			err := b.routes.Attempt(ctx, m, addr, func(ctx context.Context, node *kv.Client) error {
-				return node.Stats(ctx, "", func(key, value string) {
-					if key == "curr_items" {
-						items = value
-					}
-				})
-			})
+			stats, err := b.statsOf(ctx, m, addr, "")
 			if err != nil {
 				return 1, err
 			}
-			n, err := strconv.ParseUint(items, 10, 64)
+			n, err := strconv.ParseUint(stats[stat.ActiveDocuments], 10, 64)
 			documents += n
 			if err != nil {
 				return 1, fmt.Errorf("%s doesn't report its number of documents", addr)

@@ -5,6 +5,7 @@ import (
 	"iter"
 	"time"
 
+	"github.com/shearpin/shearpin/dcp/kv/stat"
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance/internal/util/timing"
 	"github.com/shearpin/shearpin/rebalance/internal/vbstream"
@@ -89,20 +90,16 @@ func (r *tailReader) flushesFail(ctx context.Context, t workercmd.Tail) bool {
 	}
 	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
 	defer cancel()
-	for before := ""; ; {
-		failures := "0"
-		err := r.queries.Stats(ctx, "disk-failures", func(key, value string) {
-			if key == "ep_data_write_failed" {
-				failures = value
-			}
-		})
-		if err != nil || failures == "0" {
+	for before := uint64(0); ; {
+		stats, err := stat.Read(ctx, r.queries, "disk-failures")
+		failures := stats.Uint(stat.FailedWrites)
+		if err != nil || failures == 0 {
 			return false
 		}
 		if now, err := r.queries.VBucketSeqno(ctx, t.VB); err != nil || now.Persisted >= t.To {
 			return false
 		}
-		if before != "" && failures != before {
+		if before != 0 && failures != before {
 			return true
 		}
 		before = failures

@@ -9,6 +9,7 @@ import (
 	"strings"
 
 	"github.com/shearpin/shearpin/dcp/kv"
+	"github.com/shearpin/shearpin/dcp/kv/stat"
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
@@ -109,16 +110,16 @@ func (a *adoption) withoutReplaced(ctx context.Context, node string, copies map[
 	if err != nil {
 		return nil, err
 	}
-	known := map[string]bool{} // the keys are a vbucket and the UUID of a branch, such as "vb_7 12345"
+	known := map[uint16][]string{} // the UUIDs of each vbucket's branches
 	for key, uuid := range logs {
-		if vb, _, _ := strings.Cut(key, ":"); strings.HasSuffix(key, ":id") {
-			known[vb+" "+uuid] = true
+		if vb, name, ok := stat.CutVBucket(key); ok && strings.HasSuffix(name, ":id") {
+			known[vb] = append(known[vb], uuid)
 		}
 	}
 	for _, others := range copies {
 		for vb, other := range others {
 			follows := other.State == mcbp.VBucketReplica && other.HighSeqno > 0
-			if follows && own[vb].State == mcbp.VBucketActive && !known[fmt.Sprintf("vb_%d %d", vb, other.UUID)] {
+			if follows && own[vb].State == mcbp.VBucketActive && !slices.Contains(known[vb], fmt.Sprint(other.UUID)) {
 				delete(own, vb)
 			}
 		}

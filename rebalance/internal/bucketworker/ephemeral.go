@@ -6,7 +6,7 @@ import (
 
 	"github.com/shearpin/shearpin/dcp"
 	"github.com/shearpin/shearpin/dcp/kv"
-	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/dcp/kv/stat"
 )
 
 // An ephemeral bucket has no disk, so the engine reports a persisted seqno of 0 for its copies,
@@ -50,13 +50,11 @@ func (e *ephemeralCopies) correct(ctx context.Context, client *kv.Client, copies
 func (e *ephemeralCopies) isEphemeral(ctx context.Context, client *kv.Client) (bool, error) {
 	kind := e.known.Load()
 	if kind == nil || kind.client != client {
-		kind = &bucketKind{client: client}
-		err := client.Stats(ctx, "config", func(key, value string) {
-			kind.ephemeral = kind.ephemeral || (key == "ep_bucket_type" && value == string(cluster.Ephemeral))
-		})
+		config, err := stat.Read(ctx, client, "config", stat.BucketType)
 		if err != nil {
 			return false, err
 		}
+		kind = &bucketKind{client: client, ephemeral: config.IsDiskless()}
 		e.known.Store(kind)
 	}
 	return kind.ephemeral, nil

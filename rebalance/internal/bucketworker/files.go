@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/shearpin/shearpin/dcp/kv"
+	"github.com/shearpin/shearpin/dcp/kv/stat"
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
@@ -242,12 +243,8 @@ func (w *worker) readDownload(ctx context.Context, vb uint16) (answer workercmd.
 // receivedBytes returns the engine's count of downloaded bytes. It is too expensive for polling,
 // because the engine sends all of its statistics.
 func receivedBytes(ctx context.Context, engine *kv.Client) (bytes uint64, err error) {
-	err = engine.Stats(ctx, "", func(key, value string) {
-		if key == "ep_snapshot_read_bytes" {
-			bytes, _ = strconv.ParseUint(value, 10, 64) // an unreadable value counts as no progress
-		}
-	})
-	return bytes, err
+	stats, err := stat.Read(ctx, engine, "", stat.BytesDownloaded)
+	return stats.Uint(stat.BytesDownloaded), err
 }
 
 // loadGrace is how much longer [worker.loadFiles] waits for the engine after its command is

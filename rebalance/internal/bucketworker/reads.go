@@ -11,6 +11,7 @@ import (
 	"strings"
 
 	"github.com/shearpin/shearpin/dcp"
+	"github.com/shearpin/shearpin/dcp/kv/stat"
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
@@ -119,7 +120,7 @@ var errNoDigest = errors.New("no digest")
 
 // digestOfCopy reads the digest of vb from the node's vbucket-digest statistics.
 func digestOfCopy(ctx context.Context, node engineconn.KV, vb uint16) (workercmd.Digest, error) {
-	stats, prefix := map[string]string{}, fmt.Sprintf("vb_%d:", vb)
+	stats, prefix := map[string]string{}, stat.OfVBucket(vb, "")
 	err := node.Stats(ctx, fmt.Sprintf("vbucket-digest %d", vb), func(key, value string) { stats[strings.TrimPrefix(key, prefix)] = value })
 	if err != nil {
 		return workercmd.Digest{}, err

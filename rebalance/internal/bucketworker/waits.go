@@ -6,7 +6,6 @@ import (
 	"maps"
 	"slices"
 	"strconv"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -14,6 +13,7 @@ import (
 	"golang.org/x/sync/singleflight"
 
 	"github.com/shearpin/shearpin/dcp"
+	"github.com/shearpin/shearpin/dcp/kv/stat"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 	"github.com/shearpin/shearpin/rebalance/internal/util/timing"
 )
@@ -165,10 +165,9 @@ func (w *worker) readPersisted(ctx context.Context) map[uint16]uint64 {
 	defer cancel()
 	persisted := map[uint16]uint64{}
 	err := w.nodes.main.Stats(ctx, "vbucket-seqno", func(key, value string) {
-		if name, ok := strings.CutSuffix(key, ":last_persisted_seqno"); ok {
-			vb, badVB := strconv.ParseUint(strings.TrimPrefix(name, "vb_"), 10, 16)
-			if seqno, badSeqno := strconv.ParseUint(value, 10, 64); badVB == nil && badSeqno == nil {
-				persisted[uint16(vb)] = seqno
+		if vb, name, ok := stat.CutVBucket(key); ok && name == "last_persisted_seqno" {
+			if seqno, err := strconv.ParseUint(value, 10, 64); err == nil {
+				persisted[vb] = seqno
 			}
 		}
 	})

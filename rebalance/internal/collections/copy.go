@@ -8,6 +8,8 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+
+	"github.com/shearpin/shearpin/dcp/kv/stat"
 )
 
 // ErrNoNames is returned by [OfCopy] if the engine's statistics lack the names of the scopes, as
@@ -22,7 +24,7 @@ var ErrNoNames = errors.New("the node does not report the scopes of its collecti
 // change between them.
 func OfCopy(vb uint16, stats func(group string, each func(key, value string)) error) (Manifest, error) {
 	var scopesUID, uid uint64
-	prefix := fmt.Sprintf("vb_%d:", vb)
+	prefix := stat.OfVBucket(vb, "")
 	scopes := map[string]*scopeJSON{}
 	collections := map[string]*collectionJSON{}
 	scopeOf := map[string]string{}

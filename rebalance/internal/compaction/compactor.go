@@ -15,6 +15,7 @@ import (
 
 	"github.com/shearpin/shearpin/actors"
 	"github.com/shearpin/shearpin/dcp/kv"
+	"github.com/shearpin/shearpin/dcp/kv/stat"
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
@@ -277,7 +278,7 @@ func (p *process) findFiles(ctx context.Context, before purges) filesListed {
 
 // listFiles asks a node for the sizes of its files, which requires the node to open each file.
 func (p *process) listFiles(ctx context.Context, at bucketOnNode) (files map[uint16]kv.FileSize, err error) {
-	err = stall.Limit{After: p.Limit}.Run(ctx, p.counters(at, "ep_io_total_read_bytes"), func(ctx context.Context) (err error) {
+	err = stall.Limit{After: p.Limit}.Run(ctx, p.counters(at, stat.BytesRead), func(ctx context.Context) (err error) {
 		files, err = enginecmd.Ask(ctx, p.Send, listTimeout, at.Node, at.Bucket, enginecmd.ReadFiles{})
 		return err
 	})
@@ -305,7 +306,7 @@ func (p *process) compact(ctx context.Context, f compactFile, purges purges) end
 		e.skipped, e.err = true, err
 		return e
 	}
-	e.err = stall.Limit{After: compactTimeout}.Run(ctx, p.counters(f.bucketOnNode, "ep_io_compaction_"), func(ctx context.Context) error {
+	e.err = stall.Limit{After: compactTimeout}.Run(ctx, p.counters(f.bucketOnNode, stat.CompactionIO), func(ctx context.Context) error {
 		result, err := enginecmd.Ask(ctx, p.Send, 0, f.Node, f.Bucket, enginecmd.Compact{
 			VB: f.VB, Purge: purges.before(doc, age, time.Now()),
 		})

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/shearpin/shearpin/dcp/kv"
+	"github.com/shearpin/shearpin/dcp/kv/stat"
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 	"github.com/shearpin/shearpin/rebalance/internal/util/hoststat"
@@ -132,15 +133,12 @@ func (c Create) whyNotStored(ctx context.Context, meter *hoststat.Meter, began t
 // has found the bucket already there. With these, the sender can check that it isn't another bucket
 // with the same name.
 func (c *Created) read(ctx context.Context, at Engine) error {
-	var unreadable error
-	err := at.Stats(ctx, "config", func(key, value string) {
-		if key == "ep_max_vbuckets" {
-			c.VBuckets, unreadable = strconv.Atoi(value)
-		}
-	})
+	config, err := stat.Read(ctx, at, "config", stat.VBuckets)
+	vbuckets, unreadable := config.Parse(stat.VBuckets)
 	if unreadable != nil {
 		return fmt.Errorf("number of vbuckets: %w", unreadable)
 	}
+	c.VBuckets = int(vbuckets)
 	if err != nil && !engineconn.NotOffered(err) {
 		return err
 	}

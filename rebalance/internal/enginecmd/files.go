@@ -6,8 +6,8 @@ import (
 	"strings"
 
 	"github.com/shearpin/shearpin/dcp/kv"
+	"github.com/shearpin/shearpin/dcp/kv/stat"
 	"github.com/shearpin/shearpin/dcp/mcbp"
-	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 )
 
@@ -43,14 +43,14 @@ func (c ReadFileSupport) Do(ctx context.Context, at Engine) (support FileSupport
 		return FileSupport{NoFiles: fmt.Sprintf("the engine has version %.40q, and 8.0 is needed", version.Value())}, nil
 	}
 	if c.Bucket {
-		config := map[string]string{}
-		if err := engine.Stats(ctx, "config", func(key, value string) { config[key] = value }); err != nil {
+		config, err := stat.Read(ctx, engine, "config")
+		if err != nil {
 			return support, err
 		}
 		switch {
-		case config["ep_bucket_type"] != "persistent" || config["ep_backend"] != "couchdb":
+		case !config.IsPersistent() || !config.IsCouchstore():
 			return FileSupport{NoFiles: "the bucket has no Couchstore files"}, nil
-		case config["ep_item_eviction_policy"] != string(cluster.FullEviction):
+		case !config.HasFullEviction():
 			return FileSupport{NoFiles: "the engine does not use full eviction for the bucket"}, nil
 		}
 	}

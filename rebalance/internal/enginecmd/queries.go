@@ -11,6 +11,7 @@ import (
 	"strings"
 
 	"github.com/shearpin/shearpin/dcp/kv"
+	"github.com/shearpin/shearpin/dcp/kv/stat"
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 	"github.com/shearpin/shearpin/rebalance/internal/health"
@@ -299,11 +300,8 @@ func (ReadAdmission) Do(ctx context.Context, at Engine) (admission Admission, er
 	if err != nil {
 		return admission, err
 	}
-	err = at.Stats(ctx, "config", func(key, value string) {
-		if key == "ep_sync_writes_max_allowed_replicas" {
-			admission.DurableReplicas, _ = strconv.Atoi(value)
-		}
-	})
+	config, err := stat.Read(ctx, at, "config", stat.DurableReplicas)
+	admission.DurableReplicas = int(config.Int(stat.DurableReplicas))
 	return admission, unlessNotOffered(err)
 }
 

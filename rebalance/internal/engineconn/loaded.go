@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"github.com/shearpin/shearpin/dcp/kv"
+	"github.com/shearpin/shearpin/dcp/kv/stat"
 	"github.com/shearpin/shearpin/dcp/mcbp"
 )
 
@@ -48,9 +49,8 @@ func LoadedSeqnos(ctx context.Context, bucket KV, copies map[uint16]kv.VBucketIn
 // checkpoint from memory.
 func firstCheckpoints(ctx context.Context, bucket KV, copies map[uint16]kv.VBucketInfo) (starts map[uint16]uint64, err error) {
 	err = bucket.Stats(ctx, "checkpoint", func(key, value string) {
-		number, name, _ := strings.Cut(strings.TrimPrefix(key, "vb_"), ":")
-		vb, err := strconv.ParseUint(number, 10, 16)
-		if err != nil || !strings.HasSuffix(name, ":snap_start") || copies[uint16(vb)].State != mcbp.VBucketActive {
+		vb, name, ok := stat.CutVBucket(key)
+		if !ok || !strings.HasSuffix(name, ":snap_start") || copies[vb].State != mcbp.VBucketActive {
 			return
 		}
 		if starts == nil {
@@ -60,7 +60,7 @@ func firstCheckpoints(ctx context.Context, bucket KV, copies map[uint16]kv.VBuck
 		if err != nil || name != "id_1:snap_start" {
 			seqno = 0
 		}
-		starts[uint16(vb)] = max(starts[uint16(vb)], seqno)
+		starts[vb] = max(starts[vb], seqno)
 	})
 	return starts, err
 }
@@ -80,7 +80,7 @@ func correctDisplaced(ctx context.Context, bucket KV, copies map[uint16]kv.VBuck
 		case known:
 			loaded[vb] = earlier
 		default:
-			suspects["vb_"+strconv.Itoa(int(vb))+":0:seq"] = vb // the newest entry of the failover log
+			suspects[stat.OfVBucket(vb, "0:seq")] = vb // the newest entry of the failover log
 		}
 	}
 	if len(suspects) == 0 {
@@ -101,7 +101,7 @@ func correctInsideSnapshots(ctx context.Context, bucket KV, copies map[uint16]kv
 	suspects := map[string]uint16{}
 	for vb, seqno := range loaded {
 		if seqno < copies[vb].PersistedSeqno {
-			suspects["vb_"+strconv.Itoa(int(vb))+":last_persisted_snap_start"] = vb
+			suspects[stat.OfVBucket(vb, "last_persisted_snap_start")] = vb
 		}
 	}
 	if len(suspects) == 0 {

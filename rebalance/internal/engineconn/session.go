@@ -12,6 +12,7 @@ import (
 
 	"github.com/shearpin/shearpin/actors"
 	"github.com/shearpin/shearpin/dcp/kv"
+	"github.com/shearpin/shearpin/dcp/kv/stat"
 	"github.com/shearpin/shearpin/dcp/mcbp"
 )
 
@@ -232,12 +233,8 @@ func (s sessionKV) Admits(ctx context.Context) (bool, error) {
 		if last := s.admitted.Load(); last != nil && *last == (admission{c, shut}) {
 			return true, nil
 		}
-		admits := false
-		err := c.Stats(ctx, "", func(key, value string) {
-			if key == "ep_degraded_mode" {
-				admits = value == "false" || value == "0"
-			}
-		})
+		stats, err := stat.Read(ctx, c, "", stat.Degraded)
+		admits := stats.AdmitsClients()
 		if admits {
 			// The fact that clients are admitted can be cached. A restart makes the engine refuse
 			// clients again, but it also breaks the connection, which invalidates the cache.

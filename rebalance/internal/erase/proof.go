@@ -6,8 +6,10 @@ import (
 	"fmt"
 	"slices"
 	"strconv"
+	"strings"
 
 	"github.com/shearpin/shearpin/dcp/kv"
+	"github.com/shearpin/shearpin/dcp/kv/stat"
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
@@ -36,12 +38,12 @@ func (e *Eraser) readBranches(ctx context.Context, bucket, node string) (branche
 		return nil, nil
 	}
 	found := branches{}
-	for _, stat := range stats {
-		var vb, position uint16
-		if _, err := fmt.Sscanf(stat[0], "vb_%d:%d:id", &vb, &position); err != nil {
+	for _, reported := range stats {
+		vb, name, ok := stat.CutVBucket(reported[0])
+		if !ok || !strings.HasSuffix(name, ":id") {
 			continue // another statistic
 		}
-		uuid, err := strconv.ParseUint(stat[1], 10, 64)
+		uuid, err := strconv.ParseUint(reported[1], 10, 64)
 		if err != nil {
 			return nil, fmt.Errorf("the failover log of vb %d: %w", vb, err)
 		}

@@ -6,6 +6,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/shearpin/shearpin/dcp/kv/stat"
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 	"github.com/shearpin/shearpin/rebalance/internal/health"
@@ -100,10 +101,7 @@ func (c *connection) learnKind(ctx context.Context, engine engineconn.KV, load s
 	if c.kind != "" && c.load == load && load != "" {
 		return nil
 	}
-	c.kind, c.load = "", load
-	return engine.Stats(ctx, "config", func(key, value string) {
-		if key == "ep_bucket_type" {
-			c.kind = cluster.BucketKind(value)
-		}
-	})
+	config, err := stat.Read(ctx, engine, "config", stat.BucketType)
+	c.kind, c.load = cluster.BucketKind(config[stat.BucketType]), load
+	return err
 }

@@ -4,6 +4,8 @@ import (
 	"math"
 	"strconv"
 	"time"
+
+	"github.com/shearpin/shearpin/dcp/kv/stat"
 )
 
 // Ephemeral holds the statistics in [Memory] that only apply to ephemeral buckets.
@@ -45,11 +47,11 @@ func (m Memory) IsFullOfPrepares() bool {
 }
 
 func (s statistics) ephemeral(m Memory, number func(key string) uint64) (e Ephemeral) {
-	age, err := strconv.ParseInt(s["ep_ephemeral_metadata_purge_age"], 10, 32)
-	if err != nil || s["ep_bucket_type"] != "ephemeral" {
+	age, isReported := stat.Set(s).TombstoneAge()
+	if !isReported || !stat.Set(s).IsEphemeral() {
 		return e
 	}
-	e.TombstoneAge = time.Duration(age) * time.Second
+	e.TombstoneAge = age
 	inAllCopies := func(name string) uint64 {
 		return number("vb_active_"+name) + number("vb_replica_"+name) + number("vb_pending_"+name)
 	}

@@ -3,13 +3,13 @@ package health
 import (
 	"context"
 	"errors"
-	"fmt"
 	"math"
 	"slices"
 	"strconv"
 	"strings"
 	"time"
 
+	"github.com/shearpin/shearpin/dcp/kv/stat"
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/util/hoststat"
@@ -175,7 +175,8 @@ type statistics map[string]string
 
 // wantedStats are the prefixes of the statistics that are read.
 var wantedStats = []string{
-	"ep_", "mem_used", "curr_items", "disk_", "vb_", "cmd_", "delete_hits", "curr_connections", "system_connections", "max_",
+	"ep_", stat.MemoryUsed, stat.ActiveDocuments, "disk_", "vb_", "cmd_", "delete_hits",
+	"curr_connections", "system_connections", "max_",
 }
 
 func (s statistics) record(key, value string) {
@@ -186,14 +187,12 @@ func (s statistics) record(key, value string) {
 
 func (s statistics) usage() (u Usage, err error) {
 	number := func(key string) (n uint64) {
-		if text, reported := s[key]; reported && err == nil {
-			if n, err = strconv.ParseUint(text, 10, 64); err != nil {
-				err = fmt.Errorf("the node's %s: %w", key, err)
-			}
+		if err == nil {
+			n, err = stat.Set(s).Parse(key)
 		}
 		return n
 	}
-	m := Memory{Used: number("mem_used"), Quota: number("ep_max_size"), Items: number("curr_items_tot"), Ejects: s.evictionPolicy()}
+	m := Memory{Used: number(stat.MemoryUsed), Quota: number(stat.Quota), Items: number("curr_items_tot"), Ejects: s.evictionPolicy()}
 	m.Documents, m.Full = number("ep_kv_size"), m.Quota
 	switch m.Ejects {
 	case EjectsValues:
@@ -208,7 +207,7 @@ func (s statistics) usage() (u Usage, err error) {
 	}
 	m.Ephemeral = s.ephemeral(m, number)
 	u = Usage{Memory: m, Disk: Disk{
-		Used: number("ep_db_file_size"), Data: number("ep_db_data_size"), Error: s["disk_error"], directory: s["ep_dbname"],
+		Used: number("ep_db_file_size"), Data: number("ep_db_data_size"), Error: s["disk_error"], directory: s[stat.Directory],
 	}}
 	if limit := number("max_user_connections"); limit > 0 {
 		all, system := number("curr_connections"), number("system_connections")
@@ -218,10 +217,10 @@ func (s statistics) usage() (u Usage, err error) {
 			u.Connections.System.Limit = 0
 		}
 	}
-	if _, reported := s["curr_items"]; reported {
-		u.Active = new(number("curr_items"))
+	if _, reported := s[stat.ActiveDocuments]; reported {
+		u.Active = new(number(stat.ActiveDocuments))
 	}
-	u.RefusesTraffic = s["ep_degraded_mode"] == "true" || s["ep_degraded_mode"] == "1"
+	u.RefusesTraffic = stat.Set(s).RefusesClients()
 	u.Operations = number("cmd_get") + number("cmd_set") + number("delete_hits")
 	// The counters of creations and updates only count a write once it is on disk. Add the counter
 	// of queued writes, so that the sum also grows while the disk is behind.
@@ -232,7 +231,7 @@ func (s statistics) usage() (u Usage, err error) {
 	u.Memory.Refused = number("ep_tmp_oom_errors") + number("ep_oom_errors")
 	// Don't count failed compactions as failed writes. A compaction needs room for a whole file, so
 	// it can fail on a disk that still takes writes.
-	failed := number("ep_data_write_failed")
+	failed := number(stat.FailedWrites)
 	u.Disk.Failures, u.Disk.FailedReads = failed-min(failed, number("ep_compaction_failed")), number("ep_data_read_failed")
 	u.Disk.Unwritten = number("ep_queue_size")
 	u.Disk.PendingWrite = time.Duration(number("ep_pending_disk_write_max_time")) * time.Microsecond
@@ -248,7 +247,7 @@ func (s statistics) usage() (u Usage, err error) {
 }
 
 func (s statistics) failures() [2]string {
-	return [2]string{s["ep_data_read_failed"], s["ep_data_write_failed"]}
+	return [2]string{s["ep_data_read_failed"], s[stat.FailedWrites]}
 }
 
 // requests returns how many client reads and writes the engine has counted for the bucket, and for
@@ -262,14 +261,14 @@ func (s statistics) requests() (bucket, all uint64, ok bool) {
 
 // evictionPolicy returns what the bucket ejects from memory to make room.
 func (s statistics) evictionPolicy() Ejection {
-	switch {
-	case s["ep_bucket_type"] == "ephemeral" && s["ep_ephemeral_full_policy"] == "auto_delete":
+	switch stats := stat.Set(s); {
+	case stats.IsCache():
 		return EjectsDocuments
-	case s["ep_bucket_type"] == "ephemeral":
+	case stats.IsDiskless():
 		return EjectsNothing
-	case s["ep_item_eviction_policy"] == "value_only":
+	case stats[stat.EvictionPolicy] == string(cluster.ValueEviction):
 		return EjectsValues
-	case s["ep_item_eviction_policy"] == "full_eviction":
+	case stats.HasFullEviction():
 		return EjectsDocuments
 	}
 	return EjectsNothing

@@ -7,6 +7,7 @@ import (
 
 	"github.com/shearpin/shearpin/actors/task"
 	"github.com/shearpin/shearpin/dcp/kv"
+	"github.com/shearpin/shearpin/dcp/kv/stat"
 	"github.com/shearpin/shearpin/rebalance/internal/maxttl"
 	"github.com/shearpin/shearpin/rebalance/internal/nodes"
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
@@ -28,7 +29,7 @@ func (w repairWorkers) PurgeSeqnos(ctx context.Context, bucket, node string, vbs
 	}
 	keys := make([]string, len(vbs))
 	for i, vb := range vbs {
-		keys[i] = fmt.Sprintf("vb_%d:purge_seqno", vb)
+		keys[i] = stat.OfVBucket(vb, "purge_seqno")
 	}
 	stats, err := w.stats(ctx, bucket, node, group, keys...)
 	seqnos := map[uint16]uint64{}
@@ -64,7 +65,7 @@ func (w repairWorkers) LowerTTLs(ctx context.Context, doc store.BucketDoc, node 
 			// First ask only for the uid of the copy's manifest. Most copies have the current
 			// manifest, and need no further check. The statistics with the collections' details are
 			// much larger.
-			key := fmt.Sprintf("vb_%d:manifest:uid", vb)
+			key := stat.OfVBucket(vb, "manifest:uid")
 			stats, err := w.stats(ctx, doc.Name, node, fmt.Sprint("scopes-details ", vb), key)
 			if err != nil || stats[key] == fmt.Sprint(manifest.UID) {
 				return err

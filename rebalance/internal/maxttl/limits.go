@@ -10,6 +10,7 @@ import (
 	"strconv"
 	"time"
 
+	"github.com/shearpin/shearpin/dcp/kv/stat"
 	"github.com/shearpin/shearpin/rebalance/internal/advice"
 )
 
@@ -130,7 +131,7 @@ func (l Limits) Exceed(earlier Limits) bool {
 // The last argument holds the copy's "collections-details" statistics.
 func (l Limits) ExceedCopy(vb uint16, stats map[string]string) bool {
 	for id := range l.exists {
-		prefix := fmt.Sprintf("vb_%d:%#x:", vb, id)
+		prefix := stat.OfVBucket(vb, fmt.Sprintf("%#x:", id))
 		own, err := strconv.ParseInt(stats[prefix+"maxTTL"], 10, 64)
 		if err != nil {
 			own = inherited

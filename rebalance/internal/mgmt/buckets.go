@@ -7,9 +7,9 @@ import (
 	"errors"
 	"net/http"
 	"slices"
-	"strconv"
 
 	"github.com/shearpin/shearpin/actors/task"
+	"github.com/shearpin/shearpin/dcp/kv/stat"
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
@@ -93,8 +93,7 @@ func (s *Server) bucket(ctx context.Context, name string) ([]byte, error) {
 	}
 	for _, engine := range engines {
 		info.Nodes = append(info.Nodes, engine.info())
-		used, _ := strconv.ParseUint(engine.Stats["mem_used"], 10, 64) // 0 if it isn't reported
-		info.Stats.Memory += used
+		info.Stats.Memory += engine.Stats.Uint(stat.MemoryUsed)
 		if info.Type == "" {
 			info.readSettings(engine.Stats)
 		}
@@ -108,29 +107,29 @@ func (s *Server) bucket(ctx context.Context, name string) ([]byte, error) {
 
 func (e Engine) info() nodeInfo {
 	status := "warmup"
-	switch shut := e.Stats["ep_degraded_mode"]; {
+	switch {
 	case e.Stats == nil:
 		status = "unhealthy"
-	case shut == "false" || shut == "0":
+	case e.Stats.AdmitsClients():
 		status = "healthy"
 	}
-	return nodeInfo{Hostname: e.Addr, Status: status, Version: e.Stats["version"], Services: []string{"kv"}}
+	return nodeInfo{Hostname: e.Addr, Status: status, Version: e.Stats[stat.Version], Services: []string{"kv"}}
 }
 
 // readSettings takes the settings from an engine's statistics. An engine that reports no eviction
 // policy is taken to evict nothing.
-func (b *bucketInfo) readSettings(stats map[string]string) {
-	eviction := stats["ep_ephemeral_full_policy"]
-	if b.Type = clientValues[stats["ep_bucket_type"]]; b.Type == persistent {
-		b.Backend, eviction = clientValues[stats["ep_backend"]], stats["ep_item_eviction_policy"]
+func (b *bucketInfo) readSettings(stats stat.Set) {
+	eviction := stats[stat.FullPolicy]
+	if b.Type = clientValues[stats[stat.BucketType]]; b.Type == persistent {
+		b.Backend, eviction = clientValues[stats[stat.Backend]], stats[stat.EvictionPolicy]
 	}
 	b.Eviction = cmp.Or(clientValues[eviction], "noEviction")
-	b.Conflicts = cmp.Or(stats["ep_conflict_resolution_type"], "seqno")
-	b.Compression, b.Durability = stats["ep_compression_mode"], clientValues[stats["ep_durability_min_level"]]
-	b.Quota.PerNode, _ = strconv.ParseUint(stats["ep_max_size"], 10, 64) // 0 if it isn't reported
-	b.MaxTTL, _ = strconv.ParseUint(stats["ep_max_ttl"], 10, 32)
-	age, _ := strconv.ParseUint(stats["ep_"+stats["ep_bucket_type"]+"_metadata_purge_age"], 10, 32)
-	b.PurgeDays = float64(age) / (24 * 60 * 60)
+	b.Conflicts = cmp.Or(stats[stat.ConflictResolution], "seqno")
+	b.Compression, b.Durability = stats[stat.Compression], clientValues[stats[stat.MinDurability]]
+	b.Quota.PerNode, b.MaxTTL = stats.Uint(stat.Quota), stats.Uint(stat.MaxTTL)
+	if age, _ := stats.TombstoneAge(); age > 0 && (stats.IsPersistent() || stats.IsEphemeral()) {
+		b.PurgeDays = age.Seconds() / (24 * 60 * 60)
+	}
 }
 
 // buckets sends the buckets that the user may read.

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 
+	"github.com/shearpin/shearpin/dcp/kv/stat"
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
@@ -33,7 +34,7 @@ type Engine struct {
 	IsDown, IsFailedOver bool
 	// Stats are the statistics of the engine and the bucket, or nil if the node doesn't answer. If
 	// no bucket was named, they include at least the version.
-	Stats map[string]string
+	Stats stat.Set
 }
 
 var (

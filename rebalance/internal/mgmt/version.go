@@ -7,6 +7,8 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+
+	"github.com/shearpin/shearpin/dcp/kv/stat"
 )
 
 // This file reports the engines' version. DCP connectors request that version before they open a
@@ -28,7 +30,7 @@ func (s *Server) version(ctx context.Context, _ string) ([]byte, error) {
 		if engine.IsFailedOver {
 			continue
 		}
-		current := engine.Stats["version"]
+		current := engine.Stats[stat.Version]
 		if n := versionNumbers(current); n != nil && (oldest == "" || slices.Compare(n, versionNumbers(oldest)) < 0) {
 			oldest = current
 		}

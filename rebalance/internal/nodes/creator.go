@@ -8,10 +8,10 @@ import (
 	"log/slog"
 	"path/filepath"
 	"slices"
-	"strconv"
 	"sync"
 
 	"github.com/shearpin/shearpin/dcp/kv"
+	"github.com/shearpin/shearpin/dcp/kv/stat"
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
@@ -298,7 +298,7 @@ func (c *Creator) WithConfig(ctx context.Context, bucket, node string, change fu
 // QuotaOn returns a bucket's quota on a node, or 0 if the node doesn't report it.
 func (c *Creator) QuotaOn(ctx context.Context, node, bucket string) (quota int64, err error) {
 	stats, err := StatsOn(ctx, c.send, c.limits.Query, node, bucket, "")
-	quota, _ = strconv.ParseInt(stats["ep_max_size"], 10, 64)
+	quota = stats.Int(stat.Quota)
 	if engineconn.NotOffered(err) {
 		err = nil
 	}

@@ -16,9 +16,6 @@ import (
 // start. So if another program has created the bucket, both must be read from the engines and
 // stored before any engine restarts.
 
-// couchstore is the engines' name for the default back end.
-const couchstore = "couchdb"
-
 // storage is a bucket's kind and back end. The kind is empty if it is unknown. The back end is
 // empty for Couchstore, or if the bucket has none.
 type storage struct {

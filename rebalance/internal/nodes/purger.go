@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/shearpin/shearpin/dcp/kv/stat"
 	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
@@ -24,8 +25,8 @@ const neverPurge = "-1"
 // comes first, and the new age is only set afterwards. So if the restart fails, the engine still
 // has the age -1, and the next attempt can tell that the restart is still needed.
 func (c *Creator) changeParameter(ctx context.Context, at bucketOn, stats settings.Stats, key, value string) error {
-	if key == settings.PurgeAgeKey && stats["ep_"+key] == neverPurge {
-		if err := c.restartPurger(ctx, at, stats["ep_"+settings.PurgeIntervalKey]); err != nil {
+	if key == settings.PurgeAgeKey && stats[stat.OfParameter(key)] == neverPurge {
+		if err := c.restartPurger(ctx, at, stats[stat.OfParameter(settings.PurgeIntervalKey)]); err != nil {
 			return fmt.Errorf("restarting the tombstone purger: %w", err)
 		}
 	}

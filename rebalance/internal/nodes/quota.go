@@ -3,8 +3,8 @@ package nodes
 import (
 	"context"
 	"fmt"
-	"strconv"
 
+	"github.com/shearpin/shearpin/dcp/kv/stat"
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/advice"
 	"github.com/shearpin/shearpin/rebalance/internal/capacity"
@@ -91,9 +91,7 @@ func (c *Creator) readQuota(ctx context.Context, at bucketOn) (current, desired 
 		quota, err := c.QuotaOn(ctx, at.node, at.bucket)
 		return uint64(quota), 0, err
 	}
-	current, _ = strconv.ParseUint(stats["ep_max_size"], 10, 64)
-	desired, _ = strconv.ParseUint(stats["ep_desired_max_size"], 10, 64)
-	return current, desired, err
+	return stats.Uint(stat.Quota), stats.Uint(stat.DesiredQuota), err
 }
 
 // fitsQuota reports whether a node's data fits into a lower quota. For a cache bucket, which

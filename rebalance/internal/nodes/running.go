@@ -6,11 +6,11 @@ import (
 	"maps"
 	"path"
 	"slices"
-	"strconv"
 	"strings"
 	"sync"
 	"time"
 
+	"github.com/shearpin/shearpin/dcp/kv/stat"
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/advice"
 	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
@@ -22,14 +22,14 @@ import (
 // StatsOn reads a group of a bucket's statistics from a node.
 func StatsOn(
 	ctx context.Context, send enginecmd.Send, timeout time.Duration, node, bucket, group string, only ...string,
-) (map[string]string, error) {
+) (stat.Set, error) {
 	return byName(enginecmd.Ask(ctx, send, timeout, node, bucket, enginecmd.ReadStats{Group: group, Only: only}))
 }
 
-func byName(all []enginecmd.Stat, err error) (map[string]string, error) {
-	stats := make(map[string]string, len(all))
-	for _, stat := range all {
-		stats[stat[0]] = stat[1]
+func byName(all []enginecmd.Stat, err error) (stat.Set, error) {
+	stats := make(stat.Set, len(all))
+	for _, reported := range all {
+		stats[reported[0]] = reported[1]
 	}
 	return stats, err
 }
@@ -50,20 +50,15 @@ type Running struct {
 func RunningOn(ctx context.Context, send enginecmd.Send, timeout time.Duration, node, bucket string) (running Running, err error) {
 	stats, err := byName(enginecmd.Ask(ctx, send, timeout, node, bucket, enginecmd.ReadStats{Group: "config", Only: settings.StatNames()}))
 	running.stats = stats
-	running.Path, running.Eviction = stats["ep_dbname"], cluster.Eviction(stats["ep_item_eviction_policy"])
-	running.Quota, _ = strconv.ParseInt(stats["ep_max_size"], 10, 64)
-	kind := cluster.BucketKind(stats["ep_bucket_type"])
-	backend := stats["ep_backend"]
-	fullPolicy := cluster.Eviction(stats["ep_ephemeral_full_policy"])
+	running.Path, running.Eviction = stats[stat.Directory], cluster.Eviction(stats[stat.EvictionPolicy])
+	running.Quota = stats.Int(stat.Quota)
 	switch {
-	case kind == cluster.Ephemeral && fullPolicy != "":
-		// The reported kind isn't enough, because a node without a disk may report every bucket as
-		// ephemeral. But such a node reports no policy for a full bucket.
-		running.storage, running.Eviction = storage{kind: kind}, fullPolicy
-	case kind == cluster.Persistent && backend == couchstore:
-		running.storage = storage{kind: kind}
-	case kind == cluster.Persistent:
-		running.storage = storage{kind, backend}
+	case stats.IsEphemeral():
+		running.storage, running.Eviction = storage{kind: cluster.Ephemeral}, cluster.Eviction(stats[stat.FullPolicy])
+	case stats.IsPersistent() && stats.IsCouchstore():
+		running.storage = storage{kind: cluster.Persistent}
+	case stats.IsPersistent():
+		running.storage = storage{cluster.Persistent, stats[stat.Backend]}
 	}
 	if engineconn.NotOffered(err) {
 		err = nil

@@ -10,6 +10,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/shearpin/shearpin/dcp/kv/stat"
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
@@ -97,16 +98,16 @@ func (w *Warmups) read(ctx context.Context, at bucketOn) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	if stats["ep_warmup_thread"] != "running" {
+	if stats[stat.WarmupThread] != "running" {
 		w.forget(at)
 		return "", errNotLoading
 	}
 	text := fmt.Sprintf("%s, %s of %s keys, %s values",
-		stats["ep_warmup_state"], stats["ep_warmup_key_count"], stats["ep_warmup_estimated_key_count"], stats["ep_warmup_value_count"])
+		stats[stat.WarmupState], stats[stat.WarmupKeys], stats[stat.WarmupExpectedKeys], stats[stat.WarmupValues])
 	// Also count disk I/O as progress. In the first phases of a warm-up, an engine opens every file
 	// but loads no keys, so the numbers above don't change.
 	disk, err := enginecmd.Counters(w.send, at.node, at.bucket, "", func(name string) bool {
-		return name == "ep_io_total_read_bytes" || name == "ep_io_total_write_bytes"
+		return name == stat.BytesRead || name == stat.BytesWritten
 	})(ctx)
 	if errors.As(err, new(mcbp.Status)) { // a node need not offer them during a warm-up
 		err = nil

@@ -260,7 +260,7 @@ func (w *nodeWatch) awaitAdmission(ctx context.Context) {
 		case <-time.After(admissionInterval):
 		}
 		stats, err := StatsOn(ctx, w.send, w.limits.Query, w.node, w.bucket, "")
-		if degraded := stats["ep_degraded_mode"]; err == nil && (degraded == "false" || degraded == "0") {
+		if err == nil && stats.AdmitsClients() {
 			w.publisher.SetAdmission(ctx, w.bucket, w.node, true)
 			return
 		}

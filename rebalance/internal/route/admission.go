@@ -6,6 +6,7 @@ import (
 	"fmt"
 
 	"github.com/shearpin/shearpin/dcp/kv"
+	"github.com/shearpin/shearpin/dcp/kv/stat"
 	"github.com/shearpin/shearpin/dcp/mcbp"
 )
 
@@ -25,10 +26,8 @@ func (c *Client) checkAdmission(ctx context.Context, session *session, node *kv.
 	if !c.awaitsAdmission {
 		return nil
 	}
-	isClosed := false
-	err := node.Stats(ctx, "", func(key, value string) {
-		isClosed = isClosed || (key == "ep_degraded_mode" && value != "false" && value != "0")
-	})
+	stats, err := stat.Read(ctx, node, "", stat.Degraded)
+	isClosed := stats.RefusesClients()
 	if err == nil && !isClosed && session.wasClosed.Load() {
 		// The node's agent restores the right to read a moment after the admission.
 		_, refusal := node.Get(ctx, 0, "shearpin-admission")

@@ -5,11 +5,11 @@ import (
 	"fmt"
 	"maps"
 	"slices"
-	"strconv"
 	"strings"
 	"time"
 
 	"github.com/shearpin/shearpin/dcp/kv"
+	"github.com/shearpin/shearpin/dcp/kv/stat"
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/advice"
 	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
@@ -29,15 +29,10 @@ import (
 // engines.
 
 // Stats are the statistics of one engine's group "config".
-type Stats = map[string]string
+type Stats = stat.Set
 
 // Reports has the statistics of the engines that have answered, by node.
 type Reports map[string]Stats
-
-const (
-	pathStat     = "ep_dbname"
-	fallbackStat = "ep_durability_impossible_fallback"
-)
 
 // The engines' parameters for purging the tombstones of an ephemeral bucket, in seconds.
 const (
@@ -47,10 +42,10 @@ const (
 
 // StatNames lists the engine statistics that report a bucket's settings.
 func StatNames() []string {
-	names := []string{pathStat, fallbackStat, "ep_" + PurgeIntervalKey}
+	names := []string{stat.Directory, stat.DurabilityFallback, stat.OfParameter(PurgeIntervalKey)}
 	for _, s := range append(Table(cluster.Persistent), Table(cluster.Ephemeral)...) {
 		if s.key != "" {
-			names = append(names, "ep_"+s.key)
+			names = append(names, stat.OfParameter(s.key))
 		}
 	}
 	return lists.Union(names)
@@ -88,30 +83,29 @@ func ExtendedQuota(quota uint64) uint64 { return quota + quota/4 }
 
 // cacheAge returns an engine's tombstone age, or -1 if it has none or the bucket isn't a cache.
 func cacheAge(stats Stats) time.Duration {
-	seconds, err := strconv.ParseInt(stats["ep_"+PurgeAgeKey], 10, 32)
-	isCache := stats["ep_bucket_type"] == string(cluster.Ephemeral) && stats["ep_ephemeral_full_policy"] == string(cluster.AutoDelete)
-	if err != nil || seconds < 0 || !isCache {
+	age, isReported := stats.TombstoneAge()
+	if !isReported || age < 0 || !stats.IsCache() {
 		return -1
 	}
-	return time.Duration(seconds) * time.Second
+	return age
 }
 
 // reportedValue returns the value that an engine reports in stats, or "" if it reports none. If the
 // value is equivalent to b's, as "3d" is to "default", the result uses b's spelling.
 func (s Setting) reportedValue(b cluster.BucketConfig, stats Stats) string {
 	key, value := s.Parameter(b)
-	if stats["ep_"+key] == value {
+	if stats[stat.OfParameter(key)] == value {
 		return s.OrDefault(b)
 	}
 	if s.Name == tombstoneAge && s.In(b) == s.initial && slices.Contains(CacheAges[:], cacheAge(stats)) {
 		return s.initial
 	}
-	return printable.Line(s.values.fromEngine(stats["ep_"+key]))
+	return printable.Line(s.values.fromEngine(stats[stat.OfParameter(key)]))
 }
 
 // isMetBy reports whether an engine runs with the bucket's value.
 func (s Setting) isMetBy(b cluster.BucketConfig, stats Stats) bool {
-	if s.Name == evictionPolicy && stats[pathStat] == "" {
+	if s.Name == evictionPolicy && stats[stat.Directory] == "" {
 		return true // an embedded node has opened the bucket by itself, and evicts nothing anyway
 	}
 	if age := cacheAge(stats); s.Name == tombstoneAge && s.IsDefault(b) && age >= 0 && age < CacheAges[0] {
@@ -230,7 +224,7 @@ func Adopt(b cluster.BucketConfig, reports Reports, chosenAge cluster.Lifetime) 
 func Corrections(b cluster.BucketConfig, stats Stats, edited cluster.BucketSettings) []Setting {
 	return slices.DeleteFunc(tracked(b.Kind), func(s Setting) bool {
 		key, value := s.Parameter(b)
-		return !s.Changes || s.In(b) == "" || stats["ep_"+key] == value || (s.In(edited) == "" && s.isMetBy(b, stats))
+		return !s.Changes || s.In(b) == "" || stats[stat.OfParameter(key)] == value || (s.In(edited) == "" && s.isMetBy(b, stats))
 	})
 }
 
@@ -265,7 +259,7 @@ func Differences(b cluster.BucketConfig, servers []string, reports Reports, fail
 		}
 	}
 	unsafe := lists.Keep(answered, func(node string) bool {
-		return !slices.Contains([]string{"", "disabled"}, reports[node][fallbackStat])
+		return !slices.Contains([]string{"", "disabled"}, reports[node][stat.DurabilityFallback])
 	})
 	if len(unsafe) > 0 {
 		problems = append(problems, Problemf(unsafe, "durability_impossible_fallback is set on %s, so a durable write may be acknowledged "+

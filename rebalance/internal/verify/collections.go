@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"strconv"
 
+	"github.com/shearpin/shearpin/dcp/kv/stat"
 	"github.com/shearpin/shearpin/dcp/mcbp"
 )
 
@@ -15,7 +16,7 @@ type Collections map[uint32]uint64
 // ParseCollections extracts a vbucket's collections from the engine's reply to the stats request
 // "collections-details".
 func ParseCollections(vb uint16, stats map[string]string) (Collections, error) {
-	prefix := fmt.Sprintf("vb_%d:", vb)
+	prefix := stat.OfVBucket(vb, "")
 	if stats[prefix+"manifest:uid"] == "" {
 		return nil, fmt.Errorf("the collections of vb %d are not reported", vb)
 	}

@@ -16,6 +16,7 @@ import (
 	"slices"
 
 	"github.com/shearpin/shearpin/dcp/kv"
+	"github.com/shearpin/shearpin/dcp/kv/stat"
 	"github.com/shearpin/shearpin/dcp/mcbp"
 )
 
@@ -50,9 +51,9 @@ const NoBucket = "@no bucket@"
 // into it at any time, without closing the connections that have selected it.
 func AdmitsClients(ctx context.Context, engine *kv.Client, bucket string) (admits bool, err error) {
 	if err = engine.SelectBucket(ctx, bucket); err == nil {
-		err = engine.Stats(ctx, "", func(key, value string) {
-			admits = admits || (key == "ep_degraded_mode" && (value == "false" || value == "0"))
-		})
+		var stats stat.Set
+		stats, err = stat.Read(ctx, engine, "", stat.Degraded)
+		admits = stats.AdmitsClients()
 	}
 	if err != nil && !IsUnready(err) {
 		return false, err

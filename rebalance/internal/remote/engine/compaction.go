@@ -6,6 +6,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/shearpin/shearpin/dcp/kv/stat"
 	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
 	"github.com/shearpin/shearpin/rebalance/internal/stall"
 )
@@ -30,7 +31,7 @@ func (e *Engine) compaction(run func(context.Context, string, order[json.RawMess
 			limit = stall.Limit{After: o.Limit(), Total: true}
 		}
 		progress := enginecmd.Counters(local, e.Node, bucket, "", func(name string) bool {
-			return strings.HasPrefix(name, "ep_io_compaction_")
+			return strings.HasPrefix(name, stat.CompactionIO)
 		})
 		err = limit.Run(ctx, progress, func(ctx context.Context) (err error) {
 			answer, err = run(ctx, bucket, o)
