@@ -23,7 +23,7 @@ var layers = [][]string{
 
 	// Helpers, data types and storage.
 	{"~util"},
-	{"~advice", "~handover", "~record", "~stall"},
+	{"~advice", "~clocks", "~handover", "~record", "~stall"},
 	{"rebalance/schedule", "rebalance/vbmap", "~maxttl", "~remote/transport", "~vbstream"},
 	{"~route"},
 	{"rebalance/store", "rebalance/kvclient", "~workercmd"},

@@ -13,6 +13,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/shearpin/shearpin/rebalance/internal/clocks"
 	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
@@ -206,10 +207,7 @@ func (b *Backlog) Stall() Stall {
 // Resume returns a backlog that carries on from a stall, as if it had been polled when the stall
 // reached [StallTimeout].
 func Resume(s Stall, now time.Time) *Backlog {
-	polled := s.Since.Add(StallTimeout)
-	if polled.After(now) { // the stall was dated by a clock that is ahead of ours
-		polled = now
-	}
+	polled := clocks.NotAfter(s.Since.Add(StallTimeout), now)
 	copies := map[uint16]workercmd.Copy{}
 	for vb, gap := range s.Waiting {
 		copies[vb] = workercmd.Copy{HighSeqno: gap.High, Persisted: gap.Persisted}

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/shearpin/shearpin/dcp/mcbp"
+	"github.com/shearpin/shearpin/rebalance/internal/clocks"
 )
 
 // change is a version of a document, or its deletion. The key and value point into the buffer of
@@ -55,7 +56,7 @@ func (c change) asDeletion() change {
 }
 
 // expirySlack allows for the difference between this machine's clock and the nodes'.
-const expirySlack = time.Minute
+const expirySlack = clocks.MaxError
 
 // exceeds reports whether the document would live for more than maxTTL seconds from now, plus
 // [expirySlack]. It returns false if maxTTL is 0.

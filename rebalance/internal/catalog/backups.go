@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/clocks"
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
@@ -17,7 +18,7 @@ const restoreRetention = 7 * 24 * time.Hour
 
 // UnfinishedRestore returns the marker of an unfinished restore, unless the marker has expired.
 func (d *ClusterDocument) UnfinishedRestore(now time.Time) (mark cluster.Restoring) {
-	if now.Sub(d.RestoreBegan).Abs() < restoreRetention { // a clock that was far ahead may have dated it
+	if clocks.IsWithin(restoreRetention, d.RestoreBegan, now) {
 		mark = cluster.Restoring{From: d.Restoring.From, Folder: d.Restoring.Folder, Buckets: slices.Clone(d.Restoring.Buckets)}
 	}
 	return mark

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/clocks"
 	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 	"github.com/shearpin/shearpin/rebalance/store"
 )
@@ -60,9 +61,10 @@ type pastFailover struct {
 	At   time.Time `json:"at"`
 }
 
-// isForgotten reports whether the event is more than a day old, or was dated by a clock that was
-// more than a day ahead.
-func (p pastFailover) isForgotten(now time.Time) bool { return now.Sub(p.At).Abs() > 24*time.Hour }
+// isForgotten reports whether the event is a day old.
+func (p pastFailover) isForgotten(now time.Time) bool {
+	return !clocks.IsWithin(24*time.Hour, p.At, now)
+}
 
 // At most maxFailovers failovers are remembered, each for a day.
 const maxFailovers = 256

@@ -4,17 +4,18 @@ import (
 	"context"
 	"maps"
 	"slices"
-	"strconv"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	"github.com/shearpin/shearpin/actors/task"
+	"github.com/shearpin/shearpin/dcp/kv/stat"
 	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/clocks"
 	"github.com/shearpin/shearpin/rebalance/internal/collections"
-	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
 	"github.com/shearpin/shearpin/rebalance/internal/findings"
 	"github.com/shearpin/shearpin/rebalance/internal/maxttl"
+	"github.com/shearpin/shearpin/rebalance/internal/nodes"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/engine"
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
 	"github.com/shearpin/shearpin/rebalance/internal/util/timing"
@@ -143,19 +144,17 @@ func (c *Comparer) verifyDocuments(
 // of a bucket's engines. It skips engines that don't answer, because their copies can't be compared
 // either.
 func (c *Comparer) clockSkew(ctx context.Context, doc store.BucketDoc) time.Duration {
-	offsets := make([]int64, len(doc.Servers)+1) // the last is the manager's
+	offsets := make([]time.Duration, len(doc.Servers)+1) // the last is the manager's
 	var reading task.Group
 	for i, node := range doc.Servers {
 		reading.Go(func() {
-			asked := time.Now().Unix()
-			stats, _ := enginecmd.Ask(ctx, c.Engines, queryTimeout, node, doc.Name, enginecmd.ReadStats{Only: []string{"time"}})
-			for _, stat := range stats {
-				if clock, err := strconv.ParseInt(stat[1], 10, 64); stat[0] == "time" && err == nil {
-					offsets[i] = max(clock-time.Now().Unix(), 0) + min(clock-asked, 0)
-				}
+			asked := time.Now().Truncate(time.Second) // as the engine's clock is
+			stats, _ := nodes.StatsOn(ctx, c.Engines, queryTimeout, node, doc.Name, "", stat.Time)
+			if shown, _ := stats.Clock(); !shown.IsZero() {
+				offsets[i] = clocks.Offset(shown, asked, time.Now().Truncate(time.Second))
 			}
 		})
 	}
 	reading.Wait()
-	return time.Duration(slices.Max(offsets)-slices.Min(offsets)) * time.Second
+	return slices.Max(offsets) - slices.Min(offsets)
 }

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
+	"github.com/shearpin/shearpin/rebalance/internal/clocks"
 )
 
 // dates converts timestamps from the store, such as the time of a failover, to this manager's
@@ -21,7 +22,7 @@ type dates map[int64]time.Time
 func (d dates) next(h *catalog.Healing, now time.Time) dates {
 	next := dates{}
 	add := func(stored time.Time) {
-		next[stored.UnixNano()] = cmp.Or(d[stored.UnixNano()], now.Add(min(stored.Sub(now), 0)))
+		next[stored.UnixNano()] = cmp.Or(d[stored.UnixNano()], clocks.Local(stored, now))
 	}
 	if h.Rebuild != nil {
 		add(h.Rebuild.Since)

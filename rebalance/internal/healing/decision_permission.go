@@ -10,6 +10,7 @@ import (
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
+	"github.com/shearpin/shearpin/rebalance/internal/clocks"
 	"github.com/shearpin/shearpin/rebalance/internal/conditions"
 	"github.com/shearpin/shearpin/rebalance/internal/handover"
 	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
@@ -375,7 +376,7 @@ func (m *memory) observeMembers(f *facts) {
 	isNewLeader := m.last.At.IsZero()
 	switch {
 	case isNewLeader:
-		if f.At.Sub(f.MembersChanged).Abs() < longestReplacement {
+		if clocks.IsWithin(longestReplacement, f.MembersChanged, f.At) {
 			m.membersChanged = f.At
 		}
 	case hasChanged && slices.ContainsFunc(f.Marked, node.asksPermission):

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/clocks"
 	"github.com/shearpin/shearpin/rebalance/internal/handover"
 	"github.com/shearpin/shearpin/rebalance/internal/util/hoststat"
 	"github.com/shearpin/shearpin/rebalance/internal/util/printable"
@@ -59,13 +60,6 @@ type reading struct {
 	asked, answered time.Time
 }
 
-// clockOffset returns how far the machine's clock is ahead of the manager's. The agent may have
-// read its clock at any time between the request and the answer. clockOffset returns the smallest
-// offset that fits that interval, so that a slow answer is never taken for a wrong clock.
-func (r reading) clockOffset() time.Duration {
-	return max(r.Time.Sub(r.answered), 0) + min(r.Time.Sub(r.asked), 0)
-}
-
 // DiskSpace returns the file system with the least room among those that hold the node's buckets.
 // If the node has no buckets, it returns the file system of the engine's folder. The result's Size
 // is 0 if only the free space is known.
@@ -76,12 +70,11 @@ func (n Node) DiskSpace() (space hoststat.Space, known bool) {
 	return n.Machine.Disk, n.Machine.Disk.Size > 0
 }
 
-// Warning thresholds for usage, in percent, and for clock offset. The alerts use the same values.
+// Warning thresholds for usage, in percent. The alerts use the same values.
 const (
 	diskWarning        = 90
 	memoryWarning      = 85
 	connectionsWarning = 90
-	clockWarning       = time.Second
 )
 
 // Warnings returns warnings about low resources and other problems on the machine of a
@@ -125,9 +118,9 @@ func (n Node) Warnings() (all []cluster.NodeWarning) {
 		warn(cluster.WarningResolver, "its agent's name lookups %s", printable.Line(n.Machine.Lookups))
 	}
 	switch offset := n.Machine.ClockOffset; {
-	case offset > clockWarning:
+	case offset > clocks.WarningOffset:
 		warn(cluster.WarningClock, "its clock is %v ahead of the manager's", offset.Round(100*time.Millisecond))
-	case offset < -clockWarning:
+	case offset < -clocks.WarningOffset:
 		warn(cluster.WarningClock, "its clock is %v behind the manager's", -offset.Round(100*time.Millisecond))
 	}
 	return all

@@ -64,15 +64,6 @@ func TestWarnings(t *testing.T) {
 	}
 }
 
-func TestASlowResponseIsNotClockSkew(t *testing.T) {
-	asked := newClinic().now
-	for output, want := range map[int]int{0: 0, 2: 0, 3: 0, 8: 5, -4: -4} {
-		report := hoststat.Report{Time: asked.Add(time.Duration(output) * time.Second)}
-		r := reading{Report{Report: report}, asked, asked.Add(3 * time.Second)}
-		assert.Equal(t, time.Duration(want)*time.Second, r.clockOffset())
-	}
-}
-
 func TestACleanStopIsNotFlapping(t *testing.T) {
 	const offset = time.Hour // of the machine's clock
 	c := newClinic()

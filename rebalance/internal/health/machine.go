@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/clocks"
 	"github.com/shearpin/shearpin/rebalance/internal/util/hoststat"
 	"github.com/shearpin/shearpin/rebalance/internal/util/printable"
 	"github.com/shearpin/shearpin/rebalance/internal/util/timing"
@@ -397,7 +398,8 @@ func (m *machine) handleMeasurement(name string, r reading) {
 	if n == nil {
 		return
 	}
-	n.Machine = Machine{Reported: true, Memory: r.Memory, Disk: r.Disk, ClockOffset: r.clockOffset(), Problem: r.Problem}
+	offset := clocks.Offset(r.Time, r.asked, r.answered)
+	n.Machine = Machine{Reported: true, Memory: r.Memory, Disk: r.Disk, ClockOffset: offset, Problem: r.Problem}
 	n.Machine.Lookups, n.Machine.Unwritable = r.Lookups, printable.Line(r.Unwritable)
 	n.Machine.FewFiles = r.ProblemKind == hoststat.FewFiles
 	n.Machine.HasUsers, n.Machine.LacksUsers = r.HasUsers, r.LacksUsers

@@ -73,7 +73,7 @@ type Options struct {
 type Monitor struct {
 	Options
 
-	clocks clocks
+	clocks engineClocks
 
 	mu    sync.Mutex
 	known map[string]Node
@@ -89,7 +89,6 @@ type Monitor struct {
 // New returns a monitor. All nodes are unknown until its [Monitor.Child] runs.
 func New(o Options) *Monitor {
 	return &Monitor{
-		clocks:  clocks{readings: map[string]clockReading{}},
 		Options: o, known: map[string]Node{}, usage: map[string]map[string]Usage{},
 		heard: map[string]time.Time{}, requests: map[string]requestScope{}, backlogs: map[string]backlogs{},
 	}

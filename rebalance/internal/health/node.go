@@ -57,7 +57,7 @@ type Node struct {
 	// CrashingSince is the time of the engine's first crash while it is in a crash loop, or zero.
 	CrashingSince time.Time
 	// WrongClock is how far the engine's clock is ahead of the others if it counts as wrong, and
-	// otherwise 0: see clocks.go.
+	// otherwise 0: see package clocks.
 	WrongClock time.Duration
 	// IsFlapping means that the node has gone down repeatedly, whether or not it is down now.
 	IsFlapping bool

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/clocks"
 )
 
 // The times in a record say until when copies were in sync. If they came from a clock that was
@@ -24,17 +25,12 @@ func (t *Tracker) Calibrate(now time.Time, lead time.Duration) {
 	t.calibration = calibration{now, lead}
 }
 
-// date corrects a time for the clock's lead, and for any jump that the clock has made since. A time
-// is never moved forward.
+// date returns the form in which a time is stored.
 func (c calibration) date(t time.Time) time.Time {
 	if c.now.IsZero() || !t.After(cluster.Unwatched) {
 		return t
 	}
-	corrected := c.now.Add(t.Sub(c.now) - c.lead)
-	if t.Round(0).Sub(corrected.Round(0)) < time.Second {
-		return t
-	}
-	return corrected
+	return clocks.Corrected(t, c.now, c.lead)
 }
 
 // correct returns a record with corrected times. It doesn't change the maps and slices that the

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/clocks"
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
@@ -221,7 +222,7 @@ func Load(doc store.BucketDoc, value []byte) (*Tracker, error) {
 // times are then too late as well, even those that have passed. So they are moved back by as much.
 // The times that were in the future are treated as unknown.
 func (t *Tracker) SetClock(now time.Time) {
-	ahead := max(t.noted.Sub(now), 0)
+	ahead := clocks.Ahead(t.noted, now)
 	local := func(stored time.Time) time.Time {
 		if stored.IsZero() || stored.After(now) {
 			return time.Time{}

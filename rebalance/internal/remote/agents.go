@@ -10,6 +10,7 @@ import (
 
 	"github.com/shearpin/shearpin/actors"
 	"github.com/shearpin/shearpin/rebalance/internal/bucketworker"
+	"github.com/shearpin/shearpin/rebalance/internal/clocks"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/transport"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/wire"
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
@@ -223,7 +224,7 @@ func (ag *Agents) Release(node string) time.Time {
 	ag.mu.Lock()
 	p := ag.peers[node]
 	ag.mu.Unlock()
-	lapsed := ag.opened.Add(lease + clockMargin)
+	lapsed := ag.opened.Add(lease + clocks.LeaseDrift)
 	if p == nil {
 		return lapsed
 	}

@@ -17,6 +17,7 @@ import (
 	"github.com/shearpin/shearpin/actors/actortest"
 	"github.com/shearpin/shearpin/dcp"
 	"github.com/shearpin/shearpin/dcp/mcbp"
+	"github.com/shearpin/shearpin/rebalance/internal/clocks"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/wire"
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
@@ -517,14 +518,14 @@ func TestRequestIDsAreNotReusedForReturningNode(t *testing.T) {
 func TestDelayedHeartbeatDoesNotProlongSession(t *testing.T) {
 	within(t, func(t *testing.T, w *world) {
 		n1 := w.agents["n1"]
-		assert.Equal(t, time.Now().Add(lease+clockMargin), w.Release("n1"), "the manager before may have reached it until now")
+		assert.Equal(t, time.Now().Add(lease+clocks.LeaseDrift), w.Release("n1"), "the manager before may have reached it until now")
 		require.NoError(t, w.Call(t.Context(), "n1", "status", "", nil, nil))
 		actortest.Elapse(10 * heartbeatInterval)
 		assert.Less(t, time.Now(), n1.now().until)
 		n1.stop()
 		actortest.Elapse(lease)
-		assert.LessOrEqual(t, n1.now().until.Add(clockMargin), w.Release("n1"))
-		assert.Less(t, time.Until(w.Release("n1")), heartbeatInterval+clockMargin, "vain attempts do not prolong it")
+		assert.LessOrEqual(t, n1.now().until.Add(clocks.LeaseDrift), w.Release("n1"))
+		assert.Less(t, time.Until(w.Release("n1")), heartbeatInterval+clocks.LeaseDrift, "vain attempts do not prolong it")
 	})
 }
 

@@ -7,6 +7,7 @@ import (
 
 	"github.com/shearpin/shearpin/actors"
 	"github.com/shearpin/shearpin/actors/task"
+	"github.com/shearpin/shearpin/rebalance/internal/clocks"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/wire"
 	"github.com/shearpin/shearpin/rebalance/internal/util/timing"
 )
@@ -104,7 +105,7 @@ func (p *peer) hello(ctx context.Context) (*session, error) {
 	if err != nil {
 		return nil, err
 	}
-	s.clock.read(s.ClockMS)
+	s.clock.Read(s.ClockMS, time.Now())
 	if !p.extendLease(time.Now().Add(lease)) {
 		return nil, errReleased
 	}
@@ -169,9 +170,10 @@ func (p *peer) keepAlive(ctx context.Context, s *session) {
 // heartbeat renews the session for d from now.
 func (p *peer) heartbeat(ctx context.Context, s *session, d time.Duration) error {
 	var r wire.Report
-	err := p.callControl(ctx, s, heartbeatTimeout, wire.BeatRequest, wire.Beat{LeaseMS: d.Milliseconds(), UntilMS: s.clock.after(d)}, &r)
+	beat := wire.Beat{LeaseMS: d.Milliseconds(), UntilMS: s.clock.At(time.Now().Add(d))}
+	err := p.callControl(ctx, s, heartbeatTimeout, wire.BeatRequest, beat, &r)
 	if err == nil {
-		s.clock.read(r.ClockMS)
+		s.clock.Read(r.ClockMS, time.Now())
 		p.recordReport(s.Instance, r)
 	}
 	return err
@@ -202,7 +204,7 @@ func (p *peer) extendLease(until time.Time) bool {
 	if time.Now().Before(p.released) {
 		return false
 	}
-	p.expires = until.Add(clockMargin)
+	p.expires = until.Add(clocks.LeaseDrift)
 	return true
 }
 
@@ -210,28 +212,6 @@ func (p *peer) untilReleased() time.Duration {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return time.Until(p.released)
-}
-
-// clockMargin is how far two machines' clocks may drift apart during a lease.
-const clockMargin = time.Second
-
-// agentClock estimates the time on the agent's clock. The estimate lags by the time that the
-// agent's answer took to arrive.
-type agentClock struct {
-	ms int64
-	at time.Time
-}
-
-// read records the time on the agent's clock, in milliseconds, from a reply that has just arrived.
-func (c *agentClock) read(ms int64) { c.ms, c.at = ms, time.Now() }
-
-// after returns what the agent's clock will show, in milliseconds, once the duration d has passed.
-// It returns 0 if the agent hasn't reported its clock.
-func (c *agentClock) after(d time.Duration) int64 {
-	if c.ms == 0 {
-		return 0
-	}
-	return c.ms + (time.Since(c.at) + d).Milliseconds()
 }
 
 // awaitNextHeartbeat waits until the next heartbeat is due: after d, or earlier if a

@@ -18,6 +18,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/shearpin/shearpin/rebalance/internal/clocks"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/transport"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/wire"
 	"github.com/shearpin/shearpin/rebalance/internal/util/timing"
@@ -96,7 +97,7 @@ type session struct {
 	cluster string
 	// clock estimates the time on the agent's clock. It needs no lock, because only the process
 	// that opens the session and sends its heartbeats uses it.
-	clock agentClock
+	clock clocks.Peer
 	// The field orders is the open [exchange], the stream over which small requests are sent to the
 	// agent in batches. It is nil if no exchange is open.
 	orders atomic.Pointer[exchange]

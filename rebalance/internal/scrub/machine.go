@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/clocks"
 	"github.com/shearpin/shearpin/rebalance/internal/findings"
 	"github.com/shearpin/shearpin/rebalance/internal/maxttl"
 	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
@@ -89,9 +90,7 @@ func (r *progress) observe(f facts) {
 	if r.UUID != f.doc.UUID || r.Since.IsZero() {
 		*r = progress{UUID: f.doc.UUID, Since: f.now, Stepped: f.now, Limits: f.limits}
 	}
-	if r.Stepped.After(f.now) { // the previous manager's clock was ahead
-		r.Stepped = f.now
-	}
+	r.Stepped = clocks.NotAfter(r.Stepped, f.now)
 	r.Away = lists.Intersect(lists.Union(r.Away, lists.Exclude(r.Servers, f.doc.Servers...)), f.members)
 	r.Servers = f.doc.Servers
 	var returned []string

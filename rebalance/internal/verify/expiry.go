@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/shearpin/shearpin/dcp/mcbp"
+	"github.com/shearpin/shearpin/rebalance/internal/clocks"
 	"github.com/shearpin/shearpin/rebalance/internal/maxttl"
 )
 
@@ -22,12 +23,6 @@ type Expiries struct {
 	Limits maxttl.Limits
 }
 
-// clockResolution is a safety margin for comparing expiry times from two engines, whose clocks only
-// count whole seconds. It is added to the measured clock skew. It allows one second for rounding in
-// the expiry times, and two for rounding in the two clock readings from which the skew was
-// computed.
-const clockResolution = 3 * time.Second
-
 // maxStall is the tolerance, in seconds, for expiry times that are too early because an engine had
 // stalled. After a stall, an engine executes the waiting writes before it updates its clock, so it
 // counts their maximum TTL from a time in the past.
@@ -35,7 +30,7 @@ const maxStall = 60
 
 // slack returns the tolerance, in seconds, for comparing times from two engines: their measured
 // clock skew plus a margin for rounding.
-func (e Expiries) slack() int64 { return int64((e.Skew + clockResolution).Seconds()) }
+func (e Expiries) slack() int64 { return int64((e.Skew + clocks.ExpiryRounding).Seconds()) }
 
 func (e Expiries) mayHaveExpired(d Document) bool { return d.Expiry() <= e.Now.Unix()+e.slack() }
 

@@ -20,6 +20,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/shearpin/shearpin/rebalance/internal/clocks"
 	"github.com/shearpin/shearpin/rebalance/internal/util/atomicfile"
 	"github.com/shearpin/shearpin/rebalance/internal/util/filelock"
 )
@@ -43,12 +44,8 @@ type Pairs struct {
 	Renew bool
 }
 
-const (
-	// authorityLifetime is how long the CA is valid.
-	authorityLifetime = 10 * 365 * 24 * time.Hour
-	// clockSkew is how far a peer's clock may be behind when it checks a new certificate.
-	clockSkew = time.Hour
-)
+// authorityLifetime is how long the CA is valid.
+const authorityLifetime = 10 * 365 * 24 * time.Hour
 
 // Issue creates certificates in a folder: ca.pem, and for each manager and agent a pair such as
 // agent-n1.pem and agent-n1.key. The CA is created if there is none. ca.key is only needed to issue
@@ -130,7 +127,7 @@ func (i *issuer) createAuthority() error {
 		// Give each CA a unique name by adding a random serial number. A CA and its replacement are
 		// trusted together for a while, and some clients keep only one CA for each name.
 		Subject:   pkix.Name{CommonName: "shearpin managers and agents", SerialNumber: rand.Text()},
-		NotBefore: i.now.Add(-clockSkew), NotAfter: i.now.Add(authorityLifetime),
+		NotBefore: i.now.Add(-clocks.CertificateSkew), NotAfter: i.now.Add(authorityLifetime),
 		KeyUsage: x509.KeyUsageCertSign, BasicConstraintsValid: true, IsCA: true, MaxPathLenZero: true,
 	}
 	i.authority, i.key = template, key
@@ -165,7 +162,7 @@ func (i *issuer) issueServer(name string, hosts []string) error {
 // issue creates a certificate and its key, or renews an existing certificate with the same key. It
 // fills in the remaining fields of template.
 func (i *issuer) issue(file string, template *x509.Certificate) error {
-	template.NotBefore, template.NotAfter = i.now.Add(-clockSkew), i.now.Add(i.pairs.Valid)
+	template.NotBefore, template.NotAfter = i.now.Add(-clocks.CertificateSkew), i.now.Add(i.pairs.Valid)
 	template.KeyUsage, template.BasicConstraintsValid = x509.KeyUsageDigitalSignature, true
 	if template.NotAfter.After(i.authority.NotAfter) {
 		template.NotAfter = i.authority.NotAfter

@@ -1,4 +1,4 @@
-package health
+package clocks
 
 import (
 	"fmt"
@@ -30,4 +30,24 @@ func TestAClockIsWrongIfTwoOthersAgreeAgainstIt(t *testing.T) {
 		}
 		assert.Equal(t, fmt.Sprint(c.want), fmt.Sprint(wrongClocks(times)), name)
 	}
+}
+
+func TestASlowClockCountsAsWrongFromItsConfirmationUntilItIsAcquitted(t *testing.T) {
+	members, slow := []string{"n0", "n1", "n2"}, map[string]time.Duration{"n2": -time.Hour}
+	var e Engines
+	for _, node := range members {
+		e.Read(node, now.Add(slow[node]), now, now)
+	}
+	assert.Equal(t, slow, e.Judge(members, now, false))
+	assert.Empty(t, e.Wrong())
+	assert.Equal(t, slow, e.Judge(members, now, true))
+	e.Acquit("n2")
+	assert.Equal(t, []string{"n2"}, e.Wrong(), "it is still slow")
+
+	assert.False(t, e.Read("n2", now, now, now.Add(MaxReadingTime+1)))
+	assert.True(t, e.Read("n2", now, now, now))
+	assert.Empty(t, e.Judge(members, now, false))
+	assert.Equal(t, -time.Hour, e.Ahead("n2"), "its copies have yet to be recorded as suspect")
+	e.Acquit("n2")
+	assert.Empty(t, e.Wrong())
 }
