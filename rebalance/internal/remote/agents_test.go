@@ -40,6 +40,16 @@ func TestCommandsReachTheAgent(t *testing.T) {
 	})
 }
 
+// Without "arm", an agent with release 1.4 lifts its fence. Without "mirror", it voids its copy of
+// the store's records.
+func TestTheManagerAnnouncesTheFeaturesThatAgentsOfTheLastReleaseWaitFor(t *testing.T) {
+	within(t, func(t *testing.T, w *world) {
+		require.NoError(t, w.Start(t.Context(), "orders", "n1"))
+		require.NoError(t, (<-w.ask("orders", "n1", workercmd.Query{})).Err)
+		assert.Subset(t, w.agents["n1"].now().hello.Features, []string{"arm", "mirror"})
+	})
+}
+
 // The agent may have ended the bucket by itself, for example to demote its copies.
 func TestCommandsWaitForBucketRestart(t *testing.T) {
 	within(t, func(t *testing.T, w *world) {

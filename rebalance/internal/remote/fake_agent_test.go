@@ -65,6 +65,7 @@ type fakeAgent struct {
 type agentState struct {
 	sessions int
 	cluster  string
+	hello    wire.Hello
 	// until is when the session ends.
 	until   time.Time
 	buckets []string
@@ -198,6 +199,9 @@ func (a *fakeAgent) handle(name string, r wire.Request) (any, error) {
 		return nil, a.refuse
 	}
 	if name == wire.HelloRequest {
+		if err := json.Unmarshal(r.Args, &a.hello); err != nil {
+			return nil, err
+		}
 		a.sessions++
 		a.session = a.instance + string(rune('a'+a.sessions))
 		a.until, a.cluster = time.Now().Add(lease), r.Cluster
