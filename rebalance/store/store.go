@@ -129,10 +129,6 @@ type Standby struct {
 	URL  string `json:"url,omitempty"`
 	// Unfit says why the standby could not act as leader. It is empty if the standby is fit.
 	Unfit string `json:"unfit,omitempty"`
-	// BucketKinds and BucketSettings are always set. A leader with release 1.3 refuses some kinds
-	// and settings of buckets unless each standby announces them.
-	BucketKinds    bool `json:"bucket_kinds,omitempty"`
-	BucketSettings bool `json:"bucket_settings,omitempty"`
 	// ID identifies the standby, even if a previous manager had the same name and address. Settings
 	// summarises the standby's configuration, so that the leader can compare it with its own. Both
 	// fields are optional.

@@ -10,8 +10,7 @@
 //
 // The code that writes these records knows nothing of versions. A [Service] notices that a record's
 // value no longer has the digest of its last [Version], and gives it a new one, which descends from
-// the last. So a change by a release without this package gets its version later, and counts like
-// any other.
+// the last. So a change just before a crash gets its version later, and counts like any other.
 //
 // A version lists its ancestors. If one version of a record descends from the other, it is the
 // newer one. Otherwise a manager has changed an outdated record while the agents with the newer one
@@ -24,10 +23,6 @@
 // sends it users. So it never gives a node anything older than what that node has had. It needn't
 // wait for the other agents, and takes their records whenever they answer.
 //
-// An agent's copy is void in these cases:
-//
-//   - The agent has left the cluster.
-//   - A manager that mirrors nothing has led the agent since. Clients have then seen that manager's
-//     store, even if it was a restored one, so the store is right.
-//   - The copy has another [Copy].Origin than the store, and so is another cluster's.
+// An agent's copy is void once the agent has left the cluster. It is ignored if it has another
+// [Copy].Origin than the store, because it is then another cluster's.
 package mirror

@@ -2,7 +2,6 @@ package mirror
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"log/slog"
 	"maps"
@@ -75,8 +74,6 @@ type Service struct {
 // holder is what is known about the copy of one node's agent.
 type holder struct {
 	instance string
-	// isOld means that the agent's release keeps no copy.
-	isOld bool
 	// remembers means that the agent has had a copy each time that this manager has asked it.
 	remembers bool
 	// has maps each key to the ID of the agent's version.
@@ -123,11 +120,10 @@ func (s *Service) Recall(ctx context.Context, node string) error {
 		return nil
 	}
 	var theirs Copy
-	err := s.call(ctx, node, wire.RecallRequest, nil, &theirs)
-	found := &holder{instance: agent.Instance, has: map[string]string{}, disputed: map[string]Version{}}
-	if found.isOld = errors.As(err, new(*wire.UnknownRequest)); err != nil && !found.isOld {
+	if err := s.call(ctx, node, wire.RecallRequest, nil, &theirs); err != nil {
 		return err
 	}
+	found := &holder{instance: agent.Instance, has: map[string]string{}, disputed: map[string]Version{}}
 	if found.instance == "" { // the request has waited for the first connection
 		found.instance = s.Agents()[node].Instance
 	}
@@ -290,7 +286,7 @@ func (s *Service) update(ctx context.Context, node string, agent Agent, ours Cop
 	changes := Copy{Origin: ours.Origin, Records: map[string]Record{}}
 	s.mu.Lock()
 	h := s.holders[node]
-	if h != nil && h.instance == agent.Instance && !h.isOld {
+	if h != nil && h.instance == agent.Instance {
 		for key, r := range ours.Records {
 			if _, isDisputed := h.disputed[key]; !isDisputed && h.has[key] != idOf(r.Version) {
 				changes.Records[key] = r

@@ -23,9 +23,9 @@ type bed struct {
 	*Service
 	t     *testing.T
 	files map[string]*File
-	// down names an agent that doesn't answer, and old one whose release keeps no copy.
-	down, old string
-	replaced  []string
+	// down names an agent that doesn't answer.
+	down     string
+	replaced []string
 }
 
 func newBed(t *testing.T) *bed {
@@ -50,8 +50,6 @@ func (b *bed) answer(_ context.Context, node, request string, args, answer any) 
 	switch {
 	case node == b.down:
 		return errors.New("no route to host")
-	case node == b.old:
-		return &wire.UnknownRequest{Request: request}
 	case request == wire.RecallRequest:
 		*answer.(*Copy) = b.files[node].Read("token")
 		return nil
@@ -59,7 +57,7 @@ func (b *bed) answer(_ context.Context, node, request string, args, answer any) 
 	return b.files[node].Update("token", args.(Copy))
 }
 
-// write changes a record without giving it a version, as release 1.3 does.
+// write changes a record without giving it a version.
 func (b *bed) write(key, value string) {
 	require.NoError(b.t, b.ledger.write(b.t.Context(), key, []byte(value)))
 }
@@ -120,10 +118,10 @@ func TestADeletedRecordDoesNotReturnFromAnAgentThatWasAway(t *testing.T) {
 
 func TestAChangeWithoutAVersionBeatsTheCopiesFromBeforeIt(t *testing.T) {
 	b := newBed(t)
-	b.change(usersKey, "before the rollback")
-	b.write(usersKey, "by 1.3")
+	b.change(usersKey, "before")
+	b.write(usersKey, "unversioned")
 	b.lead(b.Store, "first")
-	assert.Equal(t, []string{"by 1.3", "by 1.3", "by 1.3"}, b.values(usersKey))
+	assert.Equal(t, []string{"unversioned", "unversioned", "unversioned"}, b.values(usersKey))
 }
 
 func TestABackupWithoutVersionsLosesAgainstLaterChanges(t *testing.T) {
@@ -185,7 +183,7 @@ func TestTheCopyOfAnotherClusterIsIgnored(t *testing.T) {
 func TestAnAgentWithoutACopyProvesNothing(t *testing.T) {
 	b := newBed(t)
 	b.change(erasuresKey, "pending")
-	b.files["a"], b.old = &File{}, "b"
+	b.files["a"], b.files["b"] = &File{}, &File{}
 	b.lead(b.Store, "first")
 	b.Share(t.Context())
 	require.NoError(t, errors.Join(b.Recall(t.Context(), "a"), b.Recall(t.Context(), "b")))

@@ -160,11 +160,7 @@ func (ag *Agents) Call(ctx context.Context, node, request, bucket string, args, 
 	if p == nil {
 		return ErrNoAgent
 	}
-	err := p.call(ctx, request, bucket, args, answer)
-	if errors.As(err, new(*wire.UnknownRequest)) {
-		return err // the caller may fall back to another request
-	}
-	return p.publicError(err)
+	return p.publicError(p.call(ctx, request, bucket, args, answer))
 }
 
 // Leave makes a node's agent stop all replications and leave the cluster. After Leave has

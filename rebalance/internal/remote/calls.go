@@ -42,8 +42,7 @@ func (ag *Agents) AnswerStop(ctx context.Context, node string, a handover.Answer
 	return ag.callIfConnected(ctx, node, wire.HandoverRequest, a, new(struct{}))
 }
 
-// TellStalls tells a node's agent which disks the manager knows to have stalled. An agent with
-// release 1.3 refuses this request.
+// TellStalls tells a node's agent which disks the manager knows to have stalled.
 func (ag *Agents) TellStalls(ctx context.Context, node string, stalls backlog.Stalls) error {
 	return ag.callIfConnected(ctx, node, wire.StallsRequest, stalls, new(struct{}))
 }

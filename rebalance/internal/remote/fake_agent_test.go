@@ -207,7 +207,7 @@ func (a *fakeAgent) handle(name string, r wire.Request) (any, error) {
 		a.until, a.cluster = time.Now().Add(lease), r.Cluster
 		return wire.Welcome{
 			ClockMS: clock(), Node: a.node, Instance: a.instance, Session: a.session, Protocol: 1,
-			Features: wire.Features, Buckets: a.buckets, Event: uint64(len(a.events)),
+			Buckets: a.buckets, Event: uint64(len(a.events)),
 		}, nil
 	}
 	if r.Cluster != a.cluster {

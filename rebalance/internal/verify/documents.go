@@ -13,7 +13,7 @@ type Document struct {
 	Seqno   uint64
 
 	// CAS is the document's CAS, and Rev is its revision number. [Compare] ignores Rev, but the
-	// agents' packed pages have a slot for it, which release 1.3 expects.
+	// agents' packed pages have a slot for it, which release 1.4 expects.
 	//
 	// Rev can't be compared because it can differ between healthy copies: preparing a durable
 	// delete raises it in the active's memory, and it stays raised if the delete is aborted.

@@ -538,7 +538,7 @@ func TestTheLeaderListsItsStandbysAndAHealthyOneTakesOver(t *testing.T) {
 		l := &link{fakeEtcd: etcd}
 		fit := start(t, l, "m3", false, fitness(nil))
 		both := []Standby{
-			{Name: "m2", Unfit: "expired", BucketKinds: true, BucketSettings: true}, {Name: "m3", BucketKinds: true, BucketSettings: true},
+			{Name: "m2", Unfit: "expired"}, {Name: "m3"},
 		}
 		assert.ElementsMatch(t, both, standbys(s))
 		l.set(func() { l.cut = true })

@@ -25,10 +25,10 @@ func TestARetiredManagerNeverLeads(t *testing.T) {
 		timing.Sleep(t.Context(), time.Second)
 		standbys, err := first.Standbys(t.Context())
 		require.NoError(t, err)
-		assert.Equal(t, []Standby{{Name: "m2", ID: "new", BucketKinds: true, BucketSettings: true}}, standbys)
+		assert.Equal(t, []Standby{{Name: "m2", ID: "new"}}, standbys)
 		retired, err := first.RetiredManagers(t.Context())
 		require.NoError(t, err)
-		assert.Equal(t, []Standby{{Name: "m2", ID: "old", BucketKinds: true, BucketSettings: true}}, retired)
+		assert.Equal(t, []Standby{{Name: "m2", ID: "old"}}, retired)
 
 		successor.cancel()
 		require.NoError(t, first.Close())

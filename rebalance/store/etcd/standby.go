@@ -73,7 +73,7 @@ type announcement struct {
 // The key's prefix is standbysKey for a standby. It is straysKey for a retired manager, which may
 // never lead, but which the leader should report if it is still running.
 func (w *waiter) announce(ctx context.Context, under string, profile Profile, unfit error) {
-	a, standby := &w.announcement, Standby{Name: w.Name, URL: w.URL, BucketKinds: true, BucketSettings: true}
+	a, standby := &w.announcement, Standby{Name: w.Name, URL: w.URL}
 	standby.ID, standby.Settings, standby.Expiring = profile.ID, profile.Settings, profile.Expiring
 	if !strings.HasPrefix(a.key, w.Prefix+under) {
 		w.withdraw(ctx)

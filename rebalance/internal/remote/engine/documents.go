@@ -144,7 +144,7 @@ func (a viaAgent) Documents(ctx context.Context, of Copy, _ *Producers) (iter.Se
 		err = a.call(ctx, a.node, "documents", of.Bucket, q, &p)
 		return p, err
 	}
-	first, err := ask(Question{VB: of.VB, Seqno: of.End, Values: of.Values, OnlyKeys: of.OnlyKeys, Packed: true})
+	first, err := ask(Question{VB: of.VB, Seqno: of.End, Values: of.Values, OnlyKeys: of.OnlyKeys})
 	if err != nil {
 		return nil, nil, err
 	}

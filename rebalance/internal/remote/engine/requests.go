@@ -63,8 +63,6 @@ type Question struct {
 	Values   bool   `json:"values,omitempty"`
 	Page     uint64 `json:"page,omitempty"`
 	OnlyKeys bool   `json:"only_keys,omitempty"`
-	// Packed is always set, because an agent with release 1.3 only fills in [page].Packed if it is.
-	Packed bool `json:"packed,omitempty"`
 }
 
 // Limit is how long the engine may take.

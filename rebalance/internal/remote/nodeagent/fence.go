@@ -241,14 +241,6 @@ func (f *fence) lift(ctx context.Context, bucket string, order wire.Lift) (any, 
 	})
 }
 
-// liftAll lifts the fence of a bucket for a leader that knows nothing of fences, and so takes the
-// fenced copies for actives.
-func (f *fence) liftAll(ctx context.Context, bucket string) {
-	if _, err := f.lift(ctx, bucket, wire.Lift{Active: slices.Collect(maps.Keys(f.fenced(bucket)))}); err != nil {
-		f.host.Log.Warn("fence_not_lifted", "node", f.host.Node, "bucket", bucket, "err", err) // the leader's janitor does it instead
-	}
-}
-
 // awaitLift waits for a running [fence.lift] of a bucket, so that a failover finds the copies in
 // their final states.
 func (f *fence) awaitLift(ctx context.Context, bucket string) {

@@ -24,9 +24,7 @@ type leader struct {
 	// in a row.
 	Left string `json:"left,omitempty"`
 	// MirroredSince is the token of the agent's copy of the store's records: see mirror.File. It is
-	// the ID of the first of an unbroken series of managers that have kept that copy up to date.
-	// Any other manager ends the series, and so does an agent with release 1.3, which drops this
-	// field.
+	// the ID of the first manager that the agent has obeyed since it last belonged to no cluster.
 	MirroredSince string `json:"mirrored_since,omitempty"`
 }
 
@@ -56,8 +54,6 @@ type leadership struct {
 	// Opening a session doesn't count, because a leader that never hears the answer may fail the
 	// node over.
 	lastHeartbeat time.Time
-	// knowsFences means that the leader arms and lifts the agent's [fence].
-	knowsFences bool
 }
 
 // longestLease is the longest lease that a manager can get.
@@ -68,9 +64,7 @@ var errNoSender = errors.New("the request does not say which cluster and manager
 // hello returns the new leader and the protocol to use, or why the manager is refused.
 func (l *leadership) hello(r *wire.Request, h *wire.Hello) (next leader, protocol int, err error) {
 	next = leader{Cluster: r.Cluster, Term: r.Term, Manager: r.Manager, Left: l.Left}
-	if slices.Contains(h.Features, wire.MirrorRequest) {
-		next.MirroredSince = cmp.Or(l.MirroredSince, r.Manager)
-	}
+	next.MirroredSince = cmp.Or(l.MirroredSince, r.Manager)
 	changesSides := slices.Contains(h.Former, l.Cluster)
 	switch {
 	case r.Cluster == "" || r.Manager == "":

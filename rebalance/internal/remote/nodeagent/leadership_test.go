@@ -115,7 +115,7 @@ func TestANodeThatWasTakenOverJoinsTheNewCluster(t *testing.T) {
 	h.Former = []string{"b", "c"}
 	next, _, err := l.hello(&wire.Request{Cluster: "d", Manager: "m9", Term: wire.Term{Revision: 1}}, h)
 	require.NoError(t, err)
-	assert.Equal(t, leader{"d", wire.Term{Revision: 1}, "m9", "c", ""}, next)
+	assert.Equal(t, leader{"d", wire.Term{Revision: 1}, "m9", "c", "m1"}, next)
 
 	_, _, err = l.hello(from("m0", 4), h)
 	assert.ErrorAs(t, err, new(*wire.OldTerm), "a cluster does not take a node over from itself")

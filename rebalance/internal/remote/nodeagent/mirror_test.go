@@ -10,23 +10,19 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/remote/wire"
 )
 
-func TestTheCopyOfTheRecordsIsVoidOnceAManagerHasNotKeptIt(t *testing.T) {
+func TestTheCopyOfTheRecordsIsVoidOnceTheAgentHasLeft(t *testing.T) {
 	l := leadership{node: "n0"}
-	lead := func(cluster, manager string, features ...string) (token string) {
+	lead := func(cluster, manager string) (token string) {
 		r := wire.Request{Cluster: cluster, Manager: manager, Term: wire.Term{Revision: l.Term.Revision + 1}}
-		next, _, err := l.hello(&r, &wire.Hello{Node: "n0", Protocols: wire.Protocols(), Features: features, Former: []string{l.Cluster}})
+		next, _, err := l.hello(&r, &wire.Hello{Node: "n0", Protocols: wire.Protocols(), Former: []string{l.Cluster}})
 		require.NoError(t, err)
 		l.leader = next
 		return next.MirroredSince
 	}
-	first := lead("c", "first", wire.MirrorRequest)
-	assert.Equal(t, first, lead("c", "second", wire.MirrorRequest))
-	assert.Equal(t, first, lead("adopted", "third", wire.MirrorRequest))
-
-	lead("adopted", "release 1.3")
-	upgraded := lead("adopted", "upgraded again", wire.MirrorRequest)
-	assert.NotEqual(t, first, upgraded)
+	first := lead("c", "first")
+	assert.Equal(t, first, lead("c", "second"))
+	assert.Equal(t, first, lead("adopted", "third"))
 
 	l.leave(time.Time{})
-	assert.NotEqual(t, upgraded, lead("adopted", "after the retirement", wire.MirrorRequest))
+	assert.NotEqual(t, first, lead("adopted", "after the retirement"))
 }

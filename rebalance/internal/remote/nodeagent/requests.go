@@ -52,21 +52,10 @@ func (s *server) hello(ctx context.Context, r *wire.Request, addr string, arrive
 	if err != nil {
 		return nil, err
 	}
-	s.noteFeatures(h.Features)
 	return wire.Welcome{
-		Node: s.Node, Release: s.Release, Instance: s.leadership.instance, Session: session, Protocol: protocol, Features: wire.Features,
+		Node: s.Node, Release: s.Release, Instance: s.leadership.instance, Session: session, Protocol: protocol,
 		Engine: s.Engine, User: s.User(), Buckets: s.buckets(), Event: s.events.number(), ClockMS: s.clockMS(),
 	}, nil
-}
-
-// noteFeatures records what the new session's leader supports. One that knows nothing of fences
-// would never disarm the fence, for example for a maintenance window.
-func (s *server) noteFeatures(features []string) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if s.leadership.knowsFences = slices.Contains(features, wire.ArmRequest); !s.leadership.knowsFences {
-		s.Fence.arm(wire.Arm{})
-	}
 }
 
 // record stores the leader, or returns why it can't. The caller must hold s.changing.
@@ -285,12 +274,6 @@ func (s *server) start(ctx context.Context, bucket string, args wire.Start) (any
 		Connections: args.Connections,
 		Limits:      workercmd.Limits{State: args.State, Query: args.Query, Grace: args.Grace, Replication: args.Replication},
 	})
-	s.mu.Lock()
-	knowsFences := s.leadership.knowsFences
-	s.mu.Unlock()
-	if err == nil && !knowsFences { // a leader only starts the bucket on a node that it hasn't failed over
-		s.Fence.liftAll(ctx, bucket)
-	}
 	return wire.Started{Running: running}, err
 }
 

@@ -4,8 +4,7 @@
 // other statuses are transport errors. The agent's events are lines of JSON, each an [Event].
 //
 // Both ends ignore unknown fields. A field never changes its meaning: a new meaning needs a new
-// field. A new request has an entry in [Features]. An agent that doesn't know a request refuses it
-// with [UnknownRequest].
+// field. An agent that doesn't know a request refuses it with [UnknownRequest].
 package wire
 
 // The versions of the protocol that this release speaks: its own and the previous one. [Hello]

@@ -147,14 +147,10 @@ const (
 	LeaveRequest     = "leave"     // none; the agent ends all replications and leaves the cluster
 )
 
-// Features are the requests and capabilities that managers and agents announce to each other. A
-// manager with release 1.3 uses none of them unless the agent lists it. The last four are those
-// that 1.3 lacks.
-var Features = []string{
-	ExchangeRequest, TreeRequest, ProbeRequest, UsersRequest, LogRequest,
-	SaveRequest, "attachments", "max_value", "ephemeral", HandoverRequest,
-	ArmRequest, StallsRequest, RecallRequest, MirrorRequest,
-}
+// Features are what a manager announces in its [Hello]. An agent with release 1.4 lifts its fence
+// unless its leader announces the first, and voids its copy of the store's records without the
+// second.
+var Features = []string{ArmRequest, MirrorRequest}
 
 // Log asks for the end of the engine's log, up to a size in bytes.
 type Log struct {
@@ -222,12 +218,11 @@ type Hello struct {
 
 // Welcome is the answer to [Hello].
 type Welcome struct {
-	Node     string   `json:"node"`
-	Release  string   `json:"release,omitempty"`
-	Instance string   `json:"instance"`
-	Session  string   `json:"session"`
-	Protocol int      `json:"protocol"`
-	Features []string `json:"features,omitempty"`
+	Node     string `json:"node"`
+	Release  string `json:"release,omitempty"`
+	Instance string `json:"instance"`
+	Session  string `json:"session"`
+	Protocol int    `json:"protocol"`
 	// Engine is the address at which the agent reaches its KV engine.
 	Engine string `json:"engine,omitempty"`
 	// User is the name with which the agent logs in to engines.

@@ -44,8 +44,7 @@ func (pl Planner) ChangePlan() *Plan {
 		p.rebalance()
 	} else { // the operator has accepted the forecast of the losses
 		p.add("Wait for a leader, and for all nodes", onManager(awaitAgents))
-		p.preferLeader(pl.ManagerHosts())
-		p.add("Rebalance", onManager("allowing --allow-loss rebalance"))
+		p.add("Rebalance", onManager("shearpin rebalance --allow-loss"))
 	}
 	if len(change.Leaving) > 0 {
 		p.Notes = append(p.Notes, "A node that leaves is rebalanced out if it is up, and failed over if it is down.",
@@ -111,9 +110,6 @@ func (pl Planner) checks(p *Plan, arriving []layout.Host) {
 		p.requireUp("the managers are about to change", staying...)
 	}
 	p.chooseManager("true", staying)
-	if len(pl.Change.Leaving) > 0 && len(pl.StayingManagers()) > 0 {
-		p.preferLeader(staying)
-	}
 	pl.chooseDonor(p, arriving)
 	var versions []Command
 	for _, h := range staying {

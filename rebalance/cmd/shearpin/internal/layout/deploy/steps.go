@@ -98,15 +98,6 @@ func (p *Plan) chooseManager(test string, managers []layout.Host) {
 	p.add("Find a manager", locally("choose_manager", advice.Word(test), strings.Join(layout.AddressesOf(managers), " ")))
 }
 
-// preferLeader adds a step that moves later [onManager] commands to the leader's machine, if that
-// is one of the given hosts. Commands that give consent need this in a cluster with two releases,
-// because the command of release 1.3 can't give the consent for which a newer leader asks.
-func (p *Plan) preferLeader(managers []layout.Host) {
-	if len(managers) > 1 {
-		p.add("Find the leader", locally("prefer_leader", strings.Join(layout.AddressesOf(managers), " ")))
-	}
-}
-
 // chooseDonor adds a step that picks a running machine from which new nodes and new managers copy
 // their settings. In order of preference, that is the machine of a manager that stays, of a manager
 // that is being retired, or of any other node.

@@ -1,14 +1,6 @@
 # The managers' lists of machines, their store, and etcd.
 
-# allowing FLAG COMMAND... passes on the operator's consent. Release 1.3 doesn't know the flag,
-# and doesn't ask for that consent.
-allowing() {
-  flag=$1
-  shift
-  case $(shearpin "$@" --help) in *"$flag"*) shearpin "$@" "$flag" ;; *) shearpin "$@"; esac
-}
-
-retire_nodes() { allowing --allow-down nodes retire "$@"; }
+retire_nodes() { shearpin nodes retire "$@" --allow-down; }
 
 list_nodes() {
   shearpin relist "$files/cluster.yaml" cluster.yaml "$@"

@@ -124,14 +124,3 @@ choose_manager() {
   done
   fail "No manager's machine is ready."
 }
-
-# prefer_leader ADDRESS... picks the leader's machine for on_manager, if it is one of these. Only the
-# leader answers on its own socket.
-prefer_leader() {
-  for candidate; do
-    if is_up "$candidate" && remote "$candidate" 'shearpin nodes --control /run/shearpin/shearpin.sock' > /dev/null 2>&1; then
-      manager=$candidate
-      return
-    fi
-  done
-}
