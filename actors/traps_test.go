@@ -50,7 +50,7 @@ import (
 // E5: user messages are still handled after Stopping while children stop. Here nothing is handled
 // after the callback that ended the process, except by Terminate. Only a Drainer, which asks for
 // it, continues.
-func TestTrap_E5(t *testing.T) {
+func TestTrap_NoMessageIsHandledAfterTheStop(t *testing.T) {
 	sys := newSystem(t)
 	inTerminate, leave := make(chan struct{}), make(chan struct{})
 	probe := &actortest.Probe{OnTerminate: func(*actors.Context, error) { close(inTerminate); <-leave }}
@@ -68,7 +68,7 @@ func TestTrap_E5(t *testing.T) {
 
 // E6: messages queued at the stop are dropped silently, and requests among them run into their full
 // timeouts. Here the callee's death is an outcome of every call, wherever it waits.
-func TestTrap_E6(t *testing.T) {
+func TestTrap_QueuedCallsFailWhenTheCalleeStops(t *testing.T) {
 	sys := newSystem(t)
 	_, pid := start(t, sys, false)
 	requester, requesterPID := start(t, sys, false)
@@ -99,7 +99,7 @@ func TestTrap_E6(t *testing.T) {
 // E10: a stash replays in reverse order and without the sender. Here there is no stash. A process
 // postpones messages with Continue and answers calls later: both keep their order, and a From its
 // caller.
-func TestTrap_E10(t *testing.T) {
+func TestTrap_PostponedCallsKeepTheirOrderAndCallers(t *testing.T) {
 	sys := newSystem(t)
 	p := &puttingOff{}
 	pid, err := sys.Start(t.Context(), p)
@@ -142,7 +142,7 @@ func (p *puttingOff) HandleInfo(_ *actors.Context, msg any) error {
 
 // E13: the list of children is the internal slice, and its order changes. Here lists are copies, in
 // start order. Children: supervisor/traps_test.go.
-func TestTrap_E13(t *testing.T) {
+func TestTrap_TheListOfProcessesIsACopyInStartOrder(t *testing.T) {
 	sys := newSystem(t)
 	var pids []*actors.PID
 	for range 4 {
@@ -158,7 +158,7 @@ func TestTrap_E13(t *testing.T) {
 // E18: on a name conflict the new actor's code has already run, and an old PID reaches a new
 // process of the same name. Here a start under a taken name runs none of the process's code
 // (TestOTP_otp_5854_AStartUnderATakenNameFails), and a PID is one incarnation.
-func TestTrap_E18(t *testing.T) {
+func TestTrap_AnOldPIDNeverReachesANewProcessOfTheSameName(t *testing.T) {
 	sys := newSystem(t)
 	_, old := start(t, sys, false, actors.WithName("x"))
 	old.Kill()
@@ -176,7 +176,7 @@ func TestTrap_E18(t *testing.T) {
 
 // E19: of three goroutines that wait for one future, one is woken. Here shared waiting uses a
 // channel that is closed (Done of a process and of a Pending), and every Stop has its own slot.
-func TestTrap_E19(t *testing.T) {
+func TestTrap_EveryWaiterIsWoken(t *testing.T) {
 	sys := newSystem(t)
 	keeper := &keeper{froms: make(chan actors.From, 1)}
 	pid, err := sys.Start(t.Context(), keeper)
@@ -209,7 +209,7 @@ func TestTrap_E19(t *testing.T) {
 
 // E20: a second Shutdown panics, and Shutdown stops no actors. Here anybody may call Close,
 // repeatedly and concurrently, and it ends every process.
-func TestTrap_E20(t *testing.T) {
+func TestTrap_CloseMayBeRepeatedAndEndsEveryProcess(t *testing.T) {
 	sys := actors.NewSystem(actors.Options{})
 	_, pid := start(t, sys, true)
 	var wg sync.WaitGroup
@@ -223,7 +223,7 @@ func TestTrap_E20(t *testing.T) {
 
 // E22: watching an actor that is stopping gives Terminated before it has stopped. Here a process is
 // alive until its exit, Terminate included, and only the exit sends a Down.
-func TestTrap_E22(t *testing.T) {
+func TestTrap_DownComesOnlyAfterTerminate(t *testing.T) {
 	sys := newSystem(t)
 	watching, watcher := start(t, sys, false)
 	inTerminate, leave := make(chan struct{}), make(chan struct{})
@@ -243,7 +243,7 @@ func TestTrap_E22(t *testing.T) {
 
 // R3: the receive timeout is a data race. Here the idle timeout belongs to the callbacks, and its
 // timer is like any other: it is set, cancelled by messages and fired, all at once.
-func TestTrap_R3(t *testing.T) {
+func TestTrap_TheIdleTimeoutFiresOnceAndWithoutARace(t *testing.T) {
 	sys := newSystem(t)
 	p := &idling{}
 	pid, err := sys.Start(t.Context(), p)

@@ -27,7 +27,7 @@ import (
 // E1, E2: in Proto.Actor a child that panics on its way out is restarted, and the stop is lost; or
 // its parent is never told and cannot stop either. Here a child that was told to stop is dead
 // whatever it dies of, and its supervisor goes on to the next.
-func TestTrap_E2(t *testing.T) {
+func TestTrap_AChildThatCrashesWhileStoppingStaysStopped(t *testing.T) {
 	for name, crash := range map[string]func(){"panic": func() { panic(errBoom) }, "goexit": runtime.Goexit} {
 		t.Run(name, func(t *testing.T) {
 			sys := newSystem(t)
@@ -48,7 +48,7 @@ func TestTrap_E2(t *testing.T) {
 
 // E9: a restart keeps the PID and the queued messages, and watchers hear nothing. Here a restart
 // makes a new process: the old one's death is reported, and its messages are gone with it.
-func TestTrap_E9(t *testing.T) {
+func TestTrap_ARestartMakesANewProcessWithAnEmptyMailbox(t *testing.T) {
 	sys := newSystem(t)
 	var incarnations []*actortest.Probe
 	spec := supervisor.Worker("a", func() actors.Process {
