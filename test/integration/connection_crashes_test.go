@@ -2,141 +2,79 @@ package integration
 
 import (
 	"testing"
-	"time"
+	"testing/synctest"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/shearpin/shearpin/dcp"
 	"github.com/shearpin/shearpin/dcp/kvnode/fault"
-	"github.com/shearpin/shearpin/dcp/mcbp"
+	"github.com/shearpin/shearpin/rebalance"
+	"github.com/shearpin/shearpin/rebalance/rebalancetest"
+	"github.com/shearpin/shearpin/supervisor"
 )
 
-func all() []uint16 {
-	vbs := make([]uint16, vbuckets)
-	for i := range vbs {
-		vbs[i] = uint16(i)
-	}
-	return vbs
+// If the two ends of a replication disagree about a stream, the connection between them crashes,
+// instead of leaving a rebalance to wait for ever. These tests follow such a crash through a whole
+// cluster. replication_test.go has the same faults on real sockets, without a rebalance.
+
+// The consumer answers a request that was never sent.
+func TestAnUnknownOpaqueAbortsTheRebalanceAndRestartsTheConnection(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) { crashDuringRebalance[*dcp.UnknownOpaque](t, fault.UnknownOpaque) })
 }
 
-func TestReplicationFollowsTheActive(t *testing.T) {
-	p := newPair(t, healthy, dcp.Limits{})
-	p.write(3, 100)
-	require.NoError(t, p.apply(all()...))
-	p.write(4, 100)
-	p.requireReplicated(3)
-	p.requireReplicated(4)
-	assert.Equal(t, all(), p.streams())
-	assert.Equal(t, 1, p.incarnation())
-
-	require.NoError(t, p.manager.Apply(p.ctx, 1, "", map[uint16]string{3: ""}))
-	assert.NotContains(t, p.streams(), uint16(3))
+// The producer ends a stream before the consumer has answered the request to add it.
+func TestAnEarlyStreamEndAbortsTheRebalanceAndRestartsTheConnection(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) { crashDuringRebalance[*dcp.UnexpectedStreamEnd](t, fault.EarlyStreamEnd) })
 }
 
-// A crash answers the whole call at once, tells the watchers, restarts the connections, and
-// restores the other streams.
-func crashes(t *testing.T, kind fault.Kind, limits dcp.Limits, child string, check func(t *testing.T, err error, record fault.Record)) {
-	t.Helper()
-	p := newPair(t, kind, limits)
-	require.NoError(t, p.apply(0, 1, 2), "before the fault")
-	p.plan.Arm()
-	err := p.apply(10, 11, 12)
-	require.Error(t, err)
-	record := p.record()
-	assert.Contains(t, []uint16{10, 11, 12}, record.VB)
-	check(t, err, record)
-
-	var link *dcp.ReplicationError
-	require.ErrorAs(t, err, &link)
-	assert.Equal(t, producer, link.Producer)
-	assert.Equal(t, consumer, link.Consumer)
-	p.eventually("the crash is published", func() bool { return len(p.crashes()) == 1 })
-	check(t, p.crashes()[0].Reason, record)
-	assert.EqualValues(t, 1, p.crashes()[0].Incarnation)
-	p.eventually("the supervisor sees it", func() bool { return len(p.exitEvents()) > 0 })
-	first := p.exitEvents()[0]
-	assert.Equal(t, child, first.ID, "the true cause exits first")
-	check(t, first.Reason, record)
-
-	p.eventually("the other streams come back", func() bool { return assert.ObjectsAreEqual([]uint16{0, 1, 2}, p.streams()) })
-	assert.Equal(t, 2, p.incarnation())
-	require.NoError(t, p.apply(10, 11, 12), "the fault is over")
-	p.write(10, 10)
-	p.requireReplicated(10)
-	assert.Len(t, p.crashes(), 1)
-}
-
-func TestAnEarlyStreamEndCrashesTheConnection(t *testing.T) {
-	for _, kind := range []fault.Kind{fault.EarlyStreamEnd, fault.LateAnswer} {
-		t.Run(kind.String(), func(t *testing.T) {
-			crashes(t, kind, dcp.Limits{}, "consumer connection", func(t *testing.T, err error, record fault.Record) {
-				t.Helper()
-				var end *dcp.UnexpectedStreamEnd
-				require.ErrorAs(t, err, &end)
-				assert.Equal(t, record.VB, end.VB)
-				assert.Equal(t, record.StreamOpaque, end.StreamOpaque)
-				assert.Equal(t, record.AddOpaque, end.AddOpaque)
-				assert.Equal(t, mcbp.EndStateChanged, end.Reason)
-			})
+// crashDuringRebalance injects a fault into a rebalance, and expects an error of type Cause at
+// every step of its way.
+func crashDuringRebalance[Cause error](t *testing.T, kind fault.Kind) {
+	ctx, orders := t.Context(), rebalance.BucketConfig{Name: "orders", VBuckets: 4, NoReplicas: true}
+	kit, manager := rebalancetest.Open(t, rebalancetest.Options{Nodes: 1}, orders)
+	require.NoError(t, kit.Write(ctx, "orders", 20))
+	require.NoError(t, manager.AddNode(ctx, kit.StartNode("new")))
+	replications, supervisors := manager.ReplicationEvents().Subscribe(1024), manager.SupervisorEvents().Subscribe(1024)
+	nextOfConsumer := func(kind supervisor.EventKind) supervisor.Event {
+		return rebalancetest.NextMatching(t, supervisors, func(e supervisor.Event) bool {
+			return e.ID == "consumer connection" && e.Kind == kind
 		})
 	}
-}
 
-func TestAnUnansweredAddStreamCrashesTheConnection(t *testing.T) {
-	crashes(t, fault.NoAddResponse, dcp.Limits{Add: 200 * time.Millisecond},
-		"consumer connection", func(t *testing.T, err error, record fault.Record) {
-			t.Helper()
-			var timeout *dcp.AddStreamTimeout
-			require.ErrorAs(t, err, &timeout)
-			assert.Contains(t, timeout.VBs, record.VB)
-			assert.Contains(t, timeout.AddOpaques, record.AddOpaque)
-		})
-}
-
-func TestAnAnswerWithAnUnknownOpaqueCrashesTheConnection(t *testing.T) {
-	crashes(t, fault.UnknownOpaque, dcp.Limits{}, "consumer connection", func(t *testing.T, err error, record fault.Record) {
-		t.Helper()
-		var unknown *dcp.UnknownOpaque
-		require.ErrorAs(t, err, &unknown)
-		assert.Equal(t, record.MadeUp, unknown.Opaque)
-	})
-}
-
-func TestAnAddStreamErrorCausesNoCrash(t *testing.T) {
-	p := newPair(t, fault.AddError, dcp.Limits{})
-	p.plan.Arm()
-	err := p.apply(10, 11, 12)
-	require.ErrorIs(t, err, mcbp.StatusNotMyVBucket)
-	var apply *dcp.ApplyError
-	require.ErrorAs(t, err, &apply)
-	assert.Len(t, apply.ByVB, 1)
-	assert.Contains(t, apply.ByVB, p.record().VB)
-	assert.Len(t, p.streams(), 2)
-	assert.Empty(t, p.crashes())
-	assert.Equal(t, 1, p.incarnation())
-	require.NoError(t, p.apply(10, 11, 12))
-}
-
-func TestAStaleStreamEndDoesNotDisturbATakeover(t *testing.T) {
-	p := newPair(t, fault.StaleStreamEnd, dcp.Limits{})
-	require.NoError(t, p.apply(5))
-	p.write(5, 50)
-	p.plan.Arm()
-	require.NoError(t, p.manager.Takeover(p.ctx, 1, "move", 5, producer))
-	assert.EqualValues(t, 5, p.record().VB)
-	assert.Empty(t, p.crashes())
-	assert.Equal(t, 1, p.incarnation())
-
-	states := map[string]mcbp.VBucketState{}
-	for node, client := range p.clients {
-		info, err := client.VBuckets(p.ctx)
-		require.NoError(t, err)
-		states[node] = info[5].State
-	}
-	assert.Equal(t, map[string]mcbp.VBucketState{producer: mcbp.VBucketDead, consumer: mcbp.VBucketActive}, states)
-	_, err := p.clients[producer].Set(p.ctx, 5, "late", nil, 0, 0, 0)
-	require.ErrorIs(t, err, mcbp.StatusNotMyVBucket)
-	_, err = p.clients[consumer].Get(p.ctx, 5, "key-5-49")
+	kit.Inject(kind)
+	run, err := manager.Rebalance(ctx, rebalance.Request{})
 	require.NoError(t, err)
+
+	// 1. The consumer connection crashes.
+	exit := nextOfConsumer(supervisor.ChildExited)
+	var cause Cause
+	require.ErrorAs(t, exit.Reason, &cause)
+	assert.False(t, exit.PID.Alive())
+
+	// 2. The replicator sees the crash, and publishes it.
+	crash := rebalancetest.Next[dcp.ReplicationCrashed](t, replications)
+	assert.ErrorIs(t, crash.Reason, cause)
+	assert.Equal(t, "n0", crash.Producer)
+	assert.Equal(t, "new", crash.Consumer)
+
+	// 3. The rebalance aborts with that cause.
+	report, err := run.Wait(ctx)
+	require.NoError(t, err)
+	assert.Equal(t, rebalance.Failed, report.Outcome)
+	assert.ErrorIs(t, report.Err, cause)
+
+	// 4. The supervisor restarts the connection, as a new process.
+	restart := nextOfConsumer(supervisor.ChildStarted)
+	assert.Equal(t, exit.Supervisor, restart.Supervisor)
+	assert.Equal(t, exit.Incarnation+1, restart.Incarnation)
+	assert.NotSame(t, exit.PID, restart.PID)
+
+	// Nothing is lost, and the next rebalance completes.
+	run, err = manager.Rebalance(ctx, rebalance.Request{})
+	require.NoError(t, err)
+	report, err = run.Wait(ctx)
+	require.NoError(t, err)
+	assert.Equal(t, rebalance.Complete, report.Outcome, "%v", report.Err)
+	assert.NoError(t, kit.CheckWrites(ctx))
 }

@@ -1,3 +1,3 @@
-// Package integration tests whole supervision trees over real sockets, against embedded KV nodes,
-// with a leak check after each test. It has only tests.
+// Package integration tests whole supervision trees against embedded KV nodes, mostly over real
+// sockets, with a leak check after each test. It has only tests.
 package integration

@@ -186,7 +186,8 @@ func (d *ClusterDocument) clone() *ClusterDocument {
 	return &copied
 }
 
-// checkSchema fails if a later release has written the document. It gives a new document its schema.
+// checkSchema fails if a later release has written the document. It gives a new document its
+// schema.
 func (d *ClusterDocument) checkSchema() error {
 	if d.Schema = cmp.Or(d.Schema, clusterSchema); d.Schema != clusterSchema {
 		return &store.SchemaError{Key: record.Cluster.String(), Found: d.Schema}

@@ -14,14 +14,14 @@ const (
 	// CertificateSkew is how far a peer's clock may be behind when it checks a new certificate.
 	CertificateSkew = time.Hour
 	// ExpiryRounding is added to the measured skew when expiry times from two engines are compared,
-	// because their clocks only count whole seconds. It allows one second for rounding in the expiry
-	// times, and two for rounding in the two readings from which the skew was computed.
+	// because their clocks only count whole seconds. It allows one second for rounding in the
+	// expiry times, and two for rounding in the two readings from which the skew was computed.
 	ExpiryRounding = 3 * time.Second
 )
 
 // Offset returns how far another clock is ahead of ours. It showed a time at some moment between
-// our question and its answer. Offset returns the smallest offset that fits that interval, so that a
-// slow answer is never taken for a wrong clock.
+// our question and its answer. Offset returns the smallest offset that fits that interval, so that
+// a slow answer is never taken for a wrong clock.
 func Offset(shown, asked, answered time.Time) time.Duration {
 	return max(shown.Sub(answered), 0) + min(shown.Sub(asked), 0)
 }

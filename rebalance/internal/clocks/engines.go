@@ -85,8 +85,8 @@ func (e *Engines) Slow() (slow, corrected []string) {
 	return lists.Keep(e.Wrong(), func(node string) bool { return e.wrong[node] < 0 }), e.corrected
 }
 
-// Acquit ends the verdict on a slow clock, if it is still right. Call it once the node's copies have
-// been recorded as suspect after the correction.
+// Acquit ends the verdict on a slow clock, if it is still right. Call it once the node's copies
+// have been recorded as suspect after the correction.
 func (e *Engines) Acquit(node string) {
 	if slices.Contains(e.corrected, node) {
 		e.corrected = lists.Exclude(e.corrected, node)

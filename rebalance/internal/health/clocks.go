@@ -17,7 +17,8 @@ import (
 // This file reads the engines' clocks. Package clocks decides which of them are wrong.
 
 // clockTimeout bounds a routine reading of a clock, which the next one can make up for. A reading
-// that a bucket waits for gets [clocks.MaxReadingTime], so that even a busy engine gets its actives.
+// that a bucket waits for gets [clocks.MaxReadingTime], so that even a busy engine gets its
+// actives.
 const clockTimeout = 3 * time.Second
 
 // engineClocks is what a [Monitor] knows about the engines' clocks.

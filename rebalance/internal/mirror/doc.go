@@ -4,7 +4,8 @@
 //
 // The mirrored records are those that change rarely, and that the engines forget when they restart:
 // the users, the pending flushes and deletions, and each bucket's identity and settings, findings
-// and unfinished saves. The table in package record marks them. Maps aren't mirrored: see nodes.Staleness.
+// and unfinished saves. The table in package record marks them. Maps aren't mirrored: see
+// nodes.Staleness.
 //
 // # Versions
 //

@@ -24,8 +24,8 @@ var (
 	// Epoch is the last epoch that was allocated. The agents may have seen higher ones than an old
 	// store has, so the counter jumps ahead with each new generation.
 	Epoch = one("epoch", storeOnly, Rewritten)
-	// Copied lists the buckets whose records may be outdated, and must be checked against the nodes.
-	// A bucket on an old list is just checked again.
+	// Copied lists the buckets whose records may be outdated, and must be checked against the
+	// nodes. A bucket on an old list is just checked again.
 	Copied = one("copied", storeOnly, Rewritten)
 	// Term is the last leadership term that was allocated. An old store may allocate a lower term
 	// than the agents have seen, and its manager then stops. That doesn't happen after a restore,
