@@ -29,6 +29,7 @@ var needHosts = []string{
 	"Retire a machine", "Move to a larger disk", "A lost store",
 	"Rolling restart", "Upgrade engines", "Upgrade Shearpin", "Add a server group", "Grow to three managers", "The only manager is lost",
 	"Two machines are lost", "Restore the emptied vbuckets", "All machines are lost",
+	"Shut down all machines", "Start all machines again",
 	"Trust both CAs", "Switch to the new CAs", "Drop the old CAs", "The private folder is lost", "The private folder has leaked",
 }
 

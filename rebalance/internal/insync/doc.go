@@ -144,6 +144,10 @@
 // replace it even if step 6 isn't satisfied, but the possible loss is then reported. A second crash
 // may bring the replaced copy back: see deleted.go.
 //
+// An active that is still in sync after its restart has lost nothing, so no other copy can have a
+// write that it lacks: see [Tracker.IsIntact]. A repair admits it once it has been compared with
+// one replica. The silent replicas stay voters, as if they had gone silent while it served.
+//
 // An incarnation that permanently refuses to be admitted has acknowledged nothing, so it may be
 // ended as if it had crashed: see refused.go.
 //
@@ -188,6 +192,7 @@
 //
 // The argument doesn't cover a failover that is allowed to lose data. Nor does it cover an engine
 // whose files are replaced with older ones, unless the manager or a replica has seen a later seqno.
+// After a clean stop, that must be one of the replicas that answer.
 //
 // An operator's promotion of a copy needs no step in the argument. It makes all other copies dead
 // before it changes the chain, and the operator accepts the loss of their data.

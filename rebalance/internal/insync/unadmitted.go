@@ -4,6 +4,7 @@ import (
 	"slices"
 
 	"github.com/shearpin/shearpin/dcp/mcbp"
+	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
@@ -25,6 +26,16 @@ import (
 func (t *Tracker) Unadmitted(key Key) (loaded uint64, ok bool) {
 	loaded, ok = t.unadmitted[key]
 	return loaded, ok
+}
+
+// IsIntact reports whether an active provably has every change that it has ever acknowledged, even
+// if its engine has restarted. The answer must be the one that [Tracker.Observe] last saw from the
+// active's node.
+//
+// Any restart that isn't proved to have followed a clean stop gives the copy a [Gap], which stays
+// until a repair has compared all copies. Restarts can only be judged with incarnation IDs.
+func (t *Tracker) IsIntact(key Key, answer workercmd.Copies) bool {
+	return t.tracking && t.inSync(key) && answer.Load != "" && answer.Load == t.incarnations[key.Node].ID
 }
 
 // Compared records that a repair has checked a restarted copy for lost writes, by comparing it with

@@ -37,9 +37,13 @@
 //
 // A vbucket is only repaired once every node of its current and fast-forward chains has answered.
 // If none of those nodes has the active copy, all other nodes must answer too, because one of them
-// might have it. There are two exceptions. Failed-over nodes never have to answer. And if replicas
-// are known to have every change, they replace a restarted active without waiting for the remaining
-// nodes.
+// might have it. There are three exceptions:
+//
+//   - Failed-over nodes never have to answer.
+//   - If replicas are known to have every change, they replace a restarted active without waiting
+//     for the remaining nodes.
+//   - An active that is known to have every change after a clean stop serves again once one of its
+//     replicas has answered.
 //
 // A repair first writes the map. It then closes unwanted streams, sets the states of the copies,
 // deletes the surplus copies whose data is on the active, and opens the missing streams. Because of

@@ -198,6 +198,8 @@ func (r *run) round(ctx context.Context, first bool) (again bool) {
 	for _, d := range decisions {
 		if d.Hold != nil {
 			r.result.Held[d.VB] = d.Hold
+		} else if len(d.Silent) > 0 {
+			r.result.Held[d.VB] = &Hold{Why: NoAnswer, Nodes: d.Silent}
 		}
 		if len(d.Kept) > 0 {
 			r.result.Kept[d.VB] = d.Kept

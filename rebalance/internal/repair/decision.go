@@ -29,6 +29,9 @@ type Decision struct {
 	// Again means that the decision is only a first step. The caller has to carry it out, poll the
 	// nodes again, and ask for another decision.
 	Again bool
+	// Silent lists the servers that haven't answered, if the decision only opens an intact active
+	// to clients: see decision_intact.go. Any other repair of the vbucket waits for those servers.
+	Silent []string
 	// Kept lists the nodes whose copies are outside the chain, but are not deleted, because they
 	// have data that the active lacks.
 	Kept []string
@@ -103,6 +106,9 @@ func (v *view) decide(unfenced []string) (Decision, *Hold) {
 	}
 	for _, nodes := range [][]string{members, mustAnswer} {
 		if silent := v.silentNodes(nodes); len(silent) > 0 {
+			if decision, hold, ok := v.decideResumed(); ok {
+				return decision, hold
+			}
 			return Decision{}, &Hold{Why: NoAnswer, Nodes: silent}
 		}
 	}

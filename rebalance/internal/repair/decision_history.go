@@ -45,6 +45,9 @@ type Copy struct {
 	// because the node has had neither streams nor client traffic enabled since the restart.
 	Unadmitted bool
 	Loaded     uint64
+	// Intact means that the copy is the map's active, and has provably lost no change in any
+	// restart of its engine: see [insync.Tracker.IsIntact].
+	Intact bool
 	// ResumesFrom is the lowest seqno from which the copy can resume its stream without missing a
 	// deletion whose tombstone has been purged.
 	//

@@ -39,6 +39,8 @@ import (
 //	complete 9              the copy is inside a snapshot; the last complete one ended at seqno 9
 //	prepared 55             the last durable write
 //	unpersisted 10          so many of a dead copy's latest seqnos aren't on disk
+//	loaded 90               the copy is unadmitted, and its file ended at seqno 90
+//	intact                  it has lost nothing in its restart
 //	visible 50              the last change that clients can read
 //
 // A failover is decided a second time with AllowUnsafe, and that is shown if it makes a difference.
@@ -167,6 +169,10 @@ func newCopy(t *testing.T, words []string) Copy {
 			c.HighPrepared = number(value)
 		case "unpersisted":
 			c.Unpersisted = number(value)
+		case "intact":
+			c.Intact = true
+		case "loaded":
+			c.Unadmitted, c.Loaded = true, number(value)
 		case "visible":
 			c.Visible = number(value)
 		default:
@@ -202,6 +208,9 @@ func (c FailoverCase) format(t *testing.T, d Decision) string {
 	}
 	if d.Again {
 		text = append(text, "poll again")
+	}
+	if len(d.Silent) > 0 {
+		text = append(text, "without "+strings.Join(d.Silent, ", "))
 	}
 	for _, node := range d.Kept {
 		text = append(text, "keep "+node)

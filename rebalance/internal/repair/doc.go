@@ -32,6 +32,8 @@
 //     [contains]. A copy has diverged if its active doesn't contain it.
 //   - A copy is unadmitted if it came back from a restart as an active, and hasn't been compared
 //     with the other copies since: see decision_unadmitted.go.
+//   - A restarted active is intact if it provably has all that it had before: see
+//     decision_intact.go.
 //   - A copy is stale if it must be rebuilt from scratch, although its history would let it catch
 //     up by a stream: see decision_stale.go.
 //   - A copy is half-built if it was still receiving its first snapshot, so that it is complete up

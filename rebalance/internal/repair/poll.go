@@ -118,6 +118,7 @@ func (p *poll) caseOf(vb uint16) Case {
 		}
 		if p.known != nil {
 			own.Loaded, own.Unadmitted = p.known.Unadmitted(key)
+			own.Intact = node == c.Chain.Active() && p.known.IsIntact(key, answer)
 		}
 		if p.known != nil && isOld(node, c.Chain, c.Gaps) {
 			own.ResumesFrom = p.known.ResumesFrom(key, c.Chain)

@@ -97,6 +97,14 @@ func scenes() (all []scenario) {
 		}})
 
 		add("crashed active", scenario{before: crashAndTouch, first: janitor})
+		add("clean stop", scenario{before: []string{
+			"all confirm a write", "a restarts cleanly", "the manager can't reach " + last,
+		}, first: janitor})
+		if replicas > 1 {
+			add("crash with a silent replica", scenario{faults: 1, first: janitor, before: []string{
+				"all but b confirm a write", "the engine of a dies", "all faults end", "the manager can't reach " + last,
+			}})
+		}
 		add("older files", scenario{before: olderFilesFound, first: janitor})
 
 		diverged := []string{"a is cut off", "a diverges", "begin failover a", "all faults end"}
@@ -429,11 +437,18 @@ func (x *explorer) follow(t *testing.T, s *state, names ...string) {
 			a.disk, s.diverged = a.vbucket, "x"
 		case "all confirm a write":
 			s.write(x.chain, durableWrite(s.ticks, 3))
+		case "all but b confirm a write":
+			s.write(without(x.chain, "b"), durableWrite(s.ticks, 3))
 		case "a starts with older files": // those of a clean stop
 			s.kill("a")
 			a := s.node("a")
 			a.changes = a.changes[:1]
 			a.disk, a.up, a.incarnation, a.loaded = a.vbucket, true, a.incarnation+1, 1
+		case "a restarts cleanly":
+			a := s.node("a")
+			a.disk = a.vbucket
+			s.kill("a")
+			a.up, a.incarnation, a.loaded = true, a.incarnation+1, uint8(a.high())
 		case "a is added back by command":
 			s.execute("a", command{verb: "demote", flag: true})
 			s.failedOver = ""
