@@ -47,6 +47,9 @@ type machine struct {
 	// since has the start of each suspect node's downtime, which is usually when the node last
 	// worked.
 	since map[string]time.Time
+	// loadTogether names the suspect nodes during whose outage another node has been loading its
+	// buckets. It survives a reset of the timers.
+	loadTogether []string
 	// down names the members that are confirmed down, but haven't been failed over. It only lists
 	// those that hold copies or are being added back. Each of them is a key of the since map.
 	down []string
@@ -83,8 +86,9 @@ type machine struct {
 // [machine.handleCheckResult].
 func (m *machine) observe(f *facts) (check []string) {
 	if m.mustReset(f) {
-		*m = machine{began: f.At, checking: m.checking}
+		*m = machine{began: f.At, checking: m.checking, loadTogether: m.loadTogether}
 	}
+	m.followLoading(f)
 	m.disks.observe(f)
 	m.evacuation.observe(f)
 	m.last = *f
@@ -187,12 +191,25 @@ func (m *machine) follow(f *facts) {
 	m.since, m.down = since, down
 }
 
+// followLoading updates m.loadTogether from a new snapshot.
+func (m *machine) followLoading(f *facts) {
+	loading := f.names(node.Starting)
+	m.loadTogether = lists.Keep(f.names(node.isSuspect), func(name string) bool {
+		return slices.Contains(m.loadTogether, name) || len(lists.Exclude(loading, name)) > 0
+	})
+}
+
 // deadline returns the time at which the named suspect node will have been down for long enough to
 // be failed over.
+//
+// A node that is loading after a crash gets no extra time, because its vbuckets are as offline as
+// if it had stayed dead. But if several nodes load together, as after a power failure, the first to
+// finish would fail the others over, only because their disks are a little slower.
 func (m *machine) deadline(name string) time.Time {
 	after := m.last.Settings.After.Duration()
 	n := m.last.member(name)
-	isBackSoon := (n.Starting() && !n.isInCrashLoop()) || n.WasShutDown || n.InRestartWindow
+	isLoadingWithOthers := n.Starting() && !n.isInCrashLoop() && slices.Contains(m.loadTogether, name)
+	isBackSoon := isLoadingWithOthers || n.WasShutDown || n.InRestartWindow
 	if m.last.Settings.AddBackAfter > 0 && isBackSoon {
 		after = max(after, restartTime)
 	}
