@@ -21,8 +21,11 @@ type condition struct {
 func (in *Inspector) conditionOf(ctx context.Context, doc store.BucketDoc, statuses []cluster.NodeStatus) (condition condition, err error) {
 	running, unloaded := map[string]bool{}, map[string]bool{}
 	for _, n := range statuses {
-		running[n.Node] = n.State != cluster.NodeDown
-		unloaded[n.Node] = !n.Gone() && in.Health.Node(n.Node).HasNotLoaded(doc.Name)
+		node := in.Health.Node(n.Node)
+		unloaded[n.Node] = !n.Gone() && node.HasNotLoaded(doc.Name)
+		// A node counts as down until it has loaded all buckets, but already serves those that it
+		// has.
+		running[n.Node] = n.State != cluster.NodeDown || (node.Starting() && !unloaded[n.Node])
 	}
 	condition.Safety, err = in.Safety(ctx, doc, func(node string) bool { return running[node] })
 	condition.noActive = condition.Dead
