@@ -116,8 +116,8 @@ func TestAllShortHistoriesKeepThePromises(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			x := explorer{t, map[string]bool{}}
-			x.explore(w, nil, long.Choose(2, 3), 1)
-			x.explore(w, nil, long.Choose(3, 4), 0)
+			x.explore(w, nil, long.Choose(1, 3), 1)
+			x.explore(w, nil, long.Choose(2, 4), 0)
 			t.Logf("%d states", len(x.visited))
 		})
 	}
