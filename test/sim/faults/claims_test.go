@@ -294,6 +294,7 @@ func (w *world) auditor() func(rebalance.Event) {
 	return func(event rebalance.Event) {
 		switch e := event.(type) {
 		case rebalance.FailoverStarted:
+			w.lastFailover.Store(new(time.Now()))
 			for _, at := range w.allVBuckets() {
 				before[at] = w.chainOf(at)
 			}

@@ -103,6 +103,8 @@ type world struct {
 	voterIsDown atomic.Bool
 	// fences counts how often an agent has fenced a bucket.
 	fences atomic.Int64
+	// lastFailover is when the latest failover began, or nil.
+	lastFailover atomic.Pointer[time.Time]
 	// refusedAsStale is when an automatic failover was last refused because of stale copies, or
 	// nil.
 	refusedAsStale atomic.Pointer[time.Time]
@@ -150,6 +152,9 @@ type machine struct {
 	// start, except those that the agent could know to be clean.
 	started      time.Time
 	earlyCrashes atomic.Int64
+	// isExpectedBack means that the manager may know the engine's last stop to have been a clean
+	// one.
+	isExpectedBack bool
 	// starts counts the starts of the engine.
 	starts int
 	// hasExited means that the engine has ended at least once.
@@ -264,6 +269,7 @@ func (w *world) stopEngine(m *machine) {
 	w.endLoop(m)
 	if m.engine != nil {
 		w.markStopped(m, true)
+		m.isExpectedBack = w.units || m.isExpectedBack
 		w.closeEngine(m, m.engine, w.units)
 		m.forgetEngine()
 	}
@@ -306,6 +312,7 @@ func (w *world) killEngine(m *machine) {
 // crashEngine kills an engine at once.
 func (w *world) crashEngine(m *machine) {
 	w.crash(m, m.engine)
+	m.isExpectedBack = m.handover != nil
 	m.forgetEngine()
 }
 

@@ -39,6 +39,12 @@
 //   - No loss is reported after only clean stops of persistent buckets. This is checked
 //     at all times.
 //
+// The steps "wait" and "settle" also judge how long outages last. A vbucket could serve if its
+// active is intact after clean stops, or if its outage has none of the causes above. It must then
+// serve within the setting "after" plus 10 s. Two rules allow 2 min instead: for an engine that was
+// stopped cleanly, and for engines that load together. With -v, the random stories print the
+// seconds that vbuckets have waited.
+//
 // The step "endure" judges crash loops and stopped flushers:
 //
 //   - A node in a crash loop is failed over at the first crash after its time has run out, if that

@@ -42,14 +42,16 @@ type counts struct {
 	kills, partitions, badLinks, aimed, failovers, singles, refusals, named, files atomic.Int64
 	// events are those of the managers, and claims the statements that were checked.
 	events, claims tally
+	// delays has the seconds for which vbuckets were offline although they could have served.
+	delays tally
 }
 
 func (c *counts) String() string {
 	return fmt.Sprintf("%d kills, %d partitions, %d bad links, %d faults between two steps, "+
 		"%d failovers by command, %d after a single fault, %d refusals, "+
-		"%d lost writes that were named first, %d copies built from files%s\nclaims checked:%s",
+		"%d lost writes that were named first, %d copies built from files%s\nclaims checked:%s\nseconds of waiting:%s",
 		c.kills.Load(), c.partitions.Load(), c.badLinks.Load(), c.aimed.Load(),
-		c.failovers.Load(), c.singles.Load(), c.refusals.Load(), c.named.Load(), c.files.Load(), &c.events, &c.claims)
+		c.failovers.Load(), c.singles.Load(), c.refusals.Load(), c.named.Load(), c.files.Load(), &c.events, &c.claims, &c.delays)
 }
 
 // step carries out one line of a story, and returns the outcome of a command. A NODE is a name, or
@@ -200,6 +202,7 @@ func (w *world) step(line string) (outcome string) {
 	case "wait":
 		d, err := time.ParseDuration(words[1])
 		require.NoError(w.t, err)
+		defer w.judgeDelays()()
 		w.wait(d)
 	case "settle":
 		w.settle()

@@ -6,6 +6,7 @@ import (
 	"maps"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -33,7 +34,8 @@ type condition int
 
 const (
 	working condition = iota
-	// gone means that neither the manager nor the nodes on its side get an answer from the engine.
+	// gone means that neither the manager nor the nodes on its side get an answer from the engine,
+	// or that it is slow to load its data.
 	gone
 	// impaired is any other fault: of the disk, the agent, the resolver or single links.
 	impaired
@@ -48,7 +50,7 @@ func (w *world) conditionOf(m *machine) condition {
 		return gone
 	case !w.around.knows(managerHost, m.name) || !w.around.resolves(m.name):
 		return impaired
-	case m.engine == nil || m.frozen:
+	case m.engine == nil || m.frozen || w.isLoading(m):
 		return gone
 	case !w.reaches(m.name) || m.diskFails || m.flusherHasStopped || m.consumersHang || slices.ContainsFunc(w.names, hasBadLink):
 		return impaired
@@ -70,17 +72,23 @@ type history struct {
 	// cleanSince is the time from which there were only clean stops. It is zero after any other
 	// fault, until the cluster is whole again.
 	cleanSince time.Time
+	delays     delays
+	// reportDelay makes a story report only its first needless wait.
+	reportDelay sync.Once
 }
 
 // cleanSteps give a persistent bucket no reason to lose anything.
 var cleanSteps = strings.Fields(`stop start kill-agent start-agent stop-manager start-manager announce shut-down boot
-	aim spring latency halt-manager
+	aim spring latency halt-manager maintenance
 	auto watch clients save wait settle buckets durable incidents losses status usable`)
 
 // record adds a step to the history before it is carried out. Call the result afterwards.
 func (w *world) record(step string) (done func()) {
 	if !slices.Contains(cleanSteps, step) {
 		w.cleanSince = time.Time{}
+	}
+	if step != "wait" && step != "settle" {
+		w.delays = nil
 	}
 	w.filesReplaced = w.filesReplaced || step == "wipe" || step == "restore"
 	manager := w.manager
@@ -130,6 +138,8 @@ func (w *world) outages() (all []outage) {
 // settle leaves the faults as they are. Within [healTime], every outage must either have ended, or
 // have a good cause that the status explains.
 func (w *world) settle() {
+	stopJudging := w.judgeDelays()
+	defer stopJudging()
 	w.wait(settleTime)
 	var complaints, causes []string
 	if !within(healTime-settleTime, func() bool {
@@ -154,7 +164,7 @@ func (w *world) settle() {
 	for _, cause := range slices.Compact(slices.Sorted(slices.Values(causes))) {
 		w.counts.events.add("outages with a cause: " + cause)
 	}
-	if w.cleanSince.IsZero() && len(w.nodesThatAre(working, w.names)) == w.nodes && healthy(w.status()) {
+	if stopJudging(); w.cleanSince.IsZero() && len(w.nodesThatAre(working, w.names)) == w.nodes && healthy(w.status()) {
 		w.cleanSince = time.Now()
 	}
 }

@@ -51,7 +51,7 @@ func (w *world) announce(m *machine, timeout time.Duration, asks bool) {
 		return
 	}
 	agent, result := m.agent, make(chan error, 1)
-	m.handover = result
+	m.handover, m.isExpectedBack = result, true
 	go func() {
 		ctx, cancel := context.WithTimeout(w.t.Context(), timeout)
 		defer cancel()
