@@ -3,6 +3,7 @@ package inspect
 import (
 	"testing"
 
+	"github.com/cockroachdb/datadriven"
 	"github.com/stretchr/testify/assert"
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
@@ -38,6 +39,7 @@ func (f *vbucketFacts) running(p cluster.Progress) {
 }
 
 func TestExplainFindsEachProblemOfAVBucketAndItsRemedy(t *testing.T) {
+	wordings := map[string]string{}
 	for name, c := range map[string]struct {
 		setup func(f *vbucketFacts)
 		// found are the expected findings, with the commands that they advise.
@@ -174,7 +176,9 @@ func TestExplainFindsEachProblemOfAVBucketAndItsRemedy(t *testing.T) {
 			for _, one := range e.Findings {
 				assert.NotEmpty(t, one.Text)
 				found[one.Code] = nil
+				wordings[name] += one.Text + "\n"
 				for _, remedy := range one.Remedies {
+					wordings[name] += "  " + remedy.Text + "\n"
 					assert.NotEmpty(t, remedy.Text)
 					if remedy.Command != "" {
 						found[one.Code] = append(found[one.Code], remedy.Command)
@@ -185,6 +189,7 @@ func TestExplainFindsEachProblemOfAVBucketAndItsRemedy(t *testing.T) {
 			assert.Equal(t, c.lost, !e.Served)
 		})
 	}
+	datadriven.RunTest(t, "testdata/explanations", func(_ *testing.T, d *datadriven.TestData) string { return wordings[d.Input] })
 }
 
 func TestOnlyACopyThatAnswersIsBehind(t *testing.T) {
