@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/shearpin/shearpin/rebalance/internal/conditions"
+	"github.com/shearpin/shearpin/rebalance/internal/problems"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/wire"
 	"github.com/shearpin/shearpin/rebalance/internal/util/deep"
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
@@ -78,6 +79,17 @@ func (c *Cluster) NodeStats(ctx context.Context, node, bucket, group string, eac
 // [Cluster.State].
 func (c *Cluster) Status(ctx context.Context) (Status, error) {
 	return ask(ctx, c, c.inspector.Status)
+}
+
+// Problems returns everything that [Cluster.Status] shows to be wrong, with the remedies. It also
+// has notes on what the cluster is doing. These are the problems that "shearpin status" prints, and
+// from which [Cluster.Unmet] selects.
+func (c *Cluster) Problems(ctx context.Context) ([]Problem, error) {
+	status, err := c.Status(ctx)
+	if err != nil {
+		return nil, err
+	}
+	return problems.Of(status, time.Now()).Public(), nil
 }
 
 // NodeStatuses returns the status of all known nodes, in the order in which they were added. It

@@ -460,9 +460,16 @@ type PlannedMove = cluster.PlannedMove
 // PlannedNode describes a node as it was when the plan was made. See [cluster.PlannedNode].
 type PlannedNode = cluster.PlannedNode
 
-// ProblemKind says what sort of problem a [HealthProblem] or an [Unmet] is. See
+// Problem is something that is wrong with a cluster, or a remark on what the cluster is doing.
+// See [cluster.Problem].
+type Problem = cluster.Problem
+
+// ProblemKind says what sort of problem a [Problem], a [HealthProblem] or an [Unmet] is. See
 // [cluster.ProblemKind].
 type ProblemKind = cluster.ProblemKind
+
+// ProblemLevel says how urgent a [Problem] is. See [cluster.ProblemLevel].
+type ProblemLevel = cluster.ProblemLevel
 
 // PromotionNotConfirmedError is returned for a [KeptPromotion] without Confirm. See
 // [cluster.PromotionNotConfirmedError].
@@ -495,6 +502,9 @@ type RebalanceUnstuck = cluster.RebalanceUnstuck
 
 // Remedy is something that an operator can do. See [cluster.Remedy].
 type Remedy = cluster.Remedy
+
+// RemedyAction says what the command of a [Remedy] does. See [cluster.RemedyAction].
+type RemedyAction = cluster.RemedyAction
 
 // RemoteError takes the place of an error that has come from another process, such as an agent,
 // if the error's original type could not be preserved. See [cluster.RemoteError].
@@ -643,6 +653,11 @@ type WaitingForNodes = cluster.WaitingForNodes
 
 // Constants of the types above. Package [cluster] explains them under the same names.
 const (
+	ActionAddBack          = cluster.ActionAddBack
+	ActionRebalance        = cluster.ActionRebalance
+	ActionRebuild          = cluster.ActionRebuild
+	ActionRecreate         = cluster.ActionRecreate
+	ActionRemove           = cluster.ActionRemove
 	Active                 = cluster.Active
 	AgentConnected         = cluster.AgentConnected
 	AgentConnecting        = cluster.AgentConnecting
@@ -695,6 +710,9 @@ const (
 	HeldWaiting            = cluster.HeldWaiting
 	Idle                   = cluster.Idle
 	Interrupted            = cluster.Interrupted
+	LevelCritical          = cluster.LevelCritical
+	LevelNote              = cluster.LevelNote
+	LevelWarning           = cluster.LevelWarning
 	MemoryResource         = cluster.MemoryResource
 	MoveAborted            = cluster.MoveAborted
 	MoveActive             = cluster.MoveActive
@@ -735,16 +753,24 @@ const (
 	Paused                 = cluster.Paused
 	Persistent             = cluster.Persistent
 	ProblemAgent           = cluster.ProblemAgent
+	ProblemAutoFailover    = cluster.ProblemAutoFailover
 	ProblemAwaitingDisk    = cluster.ProblemAwaitingDisk
+	ProblemBackup          = cluster.ProblemBackup
 	ProblemBusy            = cluster.ProblemBusy
 	ProblemCertificate     = cluster.ProblemCertificate
 	ProblemCollections     = cluster.ProblemCollections
+	ProblemComparison      = cluster.ProblemComparison
 	ProblemConnection      = cluster.ProblemConnection
 	ProblemContested       = cluster.ProblemContested
+	ProblemDeleted         = cluster.ProblemDeleted
+	ProblemDiffering       = cluster.ProblemDiffering
+	ProblemDiverged        = cluster.ProblemDiverged
+	ProblemErasing         = cluster.ProblemErasing
 	ProblemFailedOver      = cluster.ProblemFailedOver
 	ProblemFull            = cluster.ProblemFull
 	ProblemHeldVBuckets    = cluster.ProblemHeldVBuckets
 	ProblemHold            = cluster.ProblemHold
+	ProblemLoss            = cluster.ProblemLoss
 	ProblemMaintenance     = cluster.ProblemMaintenance
 	ProblemManagement      = cluster.ProblemManagement
 	ProblemMoves           = cluster.ProblemMoves
@@ -753,18 +779,29 @@ const (
 	ProblemNotDurable      = cluster.ProblemNotDurable
 	ProblemNotPersisting   = cluster.ProblemNotPersisting
 	ProblemOutOfSync       = cluster.ProblemOutOfSync
+	ProblemOutage          = cluster.ProblemOutage
+	ProblemPaused          = cluster.ProblemPaused
 	ProblemRepair          = cluster.ProblemRepair
+	ProblemReplacement     = cluster.ProblemReplacement
+	ProblemRestoring       = cluster.ProblemRestoring
 	ProblemRetry           = cluster.ProblemRetry
+	ProblemRollingRestart  = cluster.ProblemRollingRestart
+	ProblemSaved           = cluster.ProblemSaved
 	ProblemSettings        = cluster.ProblemSettings
+	ProblemSlow            = cluster.ProblemSlow
 	ProblemStopping        = cluster.ProblemStopping
+	ProblemStuck           = cluster.ProblemStuck
 	ProblemTombstones      = cluster.ProblemTombstones
 	ProblemTooFewReplicas  = cluster.ProblemTooFewReplicas
 	ProblemTooRecent       = cluster.ProblemTooRecent
 	ProblemTraffic         = cluster.ProblemTraffic
+	ProblemUnbalanced      = cluster.ProblemUnbalanced
 	ProblemUnchecked       = cluster.ProblemUnchecked
+	ProblemUnfinished      = cluster.ProblemUnfinished
 	ProblemUnknownBucket   = cluster.ProblemUnknownBucket
 	ProblemUnreadable      = cluster.ProblemUnreadable
 	ProblemUsers           = cluster.ProblemUsers
+	ProblemWarning         = cluster.ProblemWarning
 	Rebalancing            = cluster.Rebalancing
 	RebuildType            = cluster.RebuildType
 	RefusedBusy            = cluster.RefusedBusy

@@ -3,6 +3,7 @@ package cluster
 import (
 	"time"
 
+	"github.com/shearpin/shearpin/rebalance/internal/advice"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
@@ -89,7 +90,34 @@ type Remedy struct {
 	// Command is ready to be pasted into a shell. It is empty if there is no shearpin command for
 	// the remedy.
 	Command string `json:"command,omitempty"`
+	// Kind is the kind of problem that the remedy is for. Node and Bucket are set if the remedy is
+	// only for that node or bucket. A manager with release 1.4 sets neither these nor Action.
+	Kind   ProblemKind `json:"kind,omitempty"`
+	Node   string      `json:"node,omitempty"`
+	Bucket string      `json:"bucket,omitempty"`
+	// Action is set if the command adds a node back or starts a rebalance.
+	Action RemedyAction `json:"action,omitempty"`
 }
+
+// String puts the command last, so that it is easy to select and copy.
+func (r Remedy) String() string { return advice.Advice{Text: r.Text, Command: r.Command}.String() }
+
+// RemedyAction says what the command of a [Remedy] does. Later releases may add actions.
+type RemedyAction string
+
+// The actions.
+const (
+	// ActionAddBack adds the remedy's node back.
+	ActionAddBack RemedyAction = "add_back"
+	// ActionRebalance spreads the vbuckets over all active nodes.
+	ActionRebalance RemedyAction = "rebalance"
+	// ActionRebuild is a rebalance that only builds missing replicas.
+	ActionRebuild RemedyAction = "rebuild"
+	// ActionRemove is a rebalance that empties nodes.
+	ActionRemove RemedyAction = "remove"
+	// ActionRecreate is a rebalance that recreates lost vbuckets empty.
+	ActionRecreate RemedyAction = "recreate"
+)
 
 // FindingCode identifies the kind of a [Finding].
 type FindingCode string

@@ -1,5 +1,50 @@
 package cluster
 
+// Problem is something that is wrong with a cluster, or a remark on what the cluster is doing. The
+// command's status and the web page print these. Programs should decide by the other fields,
+// because the wording of Text may change.
+type Problem struct {
+	Kind  ProblemKind  `json:"kind"`
+	Level ProblemLevel `json:"level"`
+	// Prevents is the condition that can't hold while the problem lasts, if there is one. What
+	// prevents [Healthy] or [Balanced] prevents [Settled] too.
+	Prevents Condition `json:"prevents,omitempty"`
+
+	// Nodes and Bucket are the subject of the problem. Both are empty if it concerns the whole
+	// cluster.
+	Nodes  []string `json:"nodes,omitempty"`
+	Bucket string   `json:"bucket,omitempty"`
+	// VBuckets counts the affected vbuckets, and is 0 if the problem isn't about vbuckets.
+	VBuckets int `json:"vbuckets,omitempty"`
+	// Example is set if the remedy differs from vbucket to vbucket. It is one of the affected
+	// vbuckets, for which rebalance.Cluster.Explain has the remedies.
+	Example *uint16 `json:"example,omitempty"`
+
+	// Text describes the problem in a sentence. Details are further lines, and Cause is the chain
+	// of errors behind the problem, outermost first.
+	Text    string   `json:"text"`
+	Details []string `json:"details,omitempty"`
+	Cause   []string `json:"cause,omitempty"`
+	// Remedies are what an operator can do now. It is empty if the manager solves the problem by
+	// itself, or if another problem has to be solved first.
+	Remedies []Remedy `json:"remedies,omitempty"`
+}
+
+// ProblemLevel says how urgent a [Problem] is.
+type ProblemLevel string
+
+// The levels.
+const (
+	// LevelCritical means that clients or data are affected now, or that a repair is blocked until
+	// an operator steps in.
+	LevelCritical ProblemLevel = "critical"
+	// LevelWarning means that the cluster is less able to survive a failure, for example because
+	// replicas are missing, or that something has failed or needs attention.
+	LevelWarning ProblemLevel = "warning"
+	// LevelNote is for a remark that explains what the cluster is doing.
+	LevelNote ProblemLevel = "note"
+)
+
 // HealthProblem is something that keeps a cluster from being [Healthy]. Programs should decide by
 // its Kind and its Nodes, because the wording of Text may change.
 type HealthProblem struct {
@@ -15,8 +60,8 @@ type HealthProblem struct {
 	Text string `json:"text"`
 }
 
-// ProblemKind says what sort of problem a [HealthProblem] or an [Unmet] is. Later releases may add
-// kinds.
+// ProblemKind says what sort of problem a [Problem], a [HealthProblem] or an [Unmet] is. Later
+// releases may add kinds.
 type ProblemKind string
 
 // The kinds in [Status].ClientProblems.
@@ -50,7 +95,7 @@ const (
 	ProblemCollections ProblemKind = "collections"
 )
 
-// The kinds that only an [Unmet] has. These keep a cluster from being [Healthy].
+// The other kinds that keep a cluster from being [Healthy].
 const (
 	// ProblemNode means that a node is down, or has a [NodeProblem] without a kind of its own.
 	ProblemNode ProblemKind = "node"
@@ -100,4 +145,49 @@ const (
 	ProblemMaintenance ProblemKind = "maintenance"
 	// ProblemTooRecent means that the cluster hasn't been settled for long enough yet.
 	ProblemTooRecent ProblemKind = "too_recent"
+)
+
+// The kinds that prevent no [Condition] by themselves, so that no [Unmet] has them.
+const (
+	// ProblemOutage means that nodes with copies aren't running. It sums up what that costs.
+	ProblemOutage ProblemKind = "outage"
+	// ProblemSlow means that a node is up, but is [NodeSlow].
+	ProblemSlow ProblemKind = "slow"
+	// ProblemWarning stands for an entry of [Status].Warnings.
+	ProblemWarning ProblemKind = "warning"
+	// ProblemAutoFailover says what the manager does about a failed node, or why it doesn't act.
+	ProblemAutoFailover ProblemKind = "auto_failover"
+
+	// ProblemDiverged stands for [BucketStatus].Kept.
+	ProblemDiverged ProblemKind = "diverged"
+	// ProblemLoss stands for an entry of [BucketStatus].Losses.
+	ProblemLoss ProblemKind = "loss"
+	// ProblemDiffering means that the copies of vbuckets have different documents.
+	ProblemDiffering ProblemKind = "differing"
+	// ProblemComparison says when a bucket's copies were last compared, and whether that is
+	// overdue.
+	ProblemComparison ProblemKind = "comparison"
+	// ProblemBackup says when a bucket was last backed up, and what has gone wrong since.
+	ProblemBackup ProblemKind = "backup"
+	// ProblemErasing stands for an entry of [Status].Erasing.
+	ProblemErasing ProblemKind = "erasing"
+	// ProblemSaved stands for an entry of [Status].Saved.
+	ProblemSaved ProblemKind = "saved"
+	// ProblemDeleted stands for an entry of [Status].Deleted.
+	ProblemDeleted ProblemKind = "deleted"
+
+	// ProblemStuck means that a rebalance, or one of its takeovers, makes no progress.
+	ProblemStuck ProblemKind = "stuck"
+	// ProblemPaused means that a rebalance is paused.
+	ProblemPaused ProblemKind = "paused"
+	// ProblemUnfinished means that a rebalance or a graceful failover has left work undone.
+	ProblemUnfinished ProblemKind = "unfinished"
+	// ProblemUnbalanced means that nothing but a rebalance is needed to balance the cluster.
+	ProblemUnbalanced ProblemKind = "unbalanced"
+	// ProblemRestoring stands for [Status].Restoring.
+	ProblemRestoring ProblemKind = "restoring"
+	// ProblemRollingRestart stands for [Status].RollingRestart.
+	ProblemRollingRestart ProblemKind = "rolling_restart"
+	// ProblemReplacement stands for [Status].Replacement.
+	ProblemReplacement ProblemKind = "replacement"
 )

@@ -28,7 +28,7 @@ var layers = [][]string{
 	{"~route"},
 	{"rebalance/store", "rebalance/kvclient", "~workercmd"},
 	{"rebalance/cluster", "rebalance/store/etcd", "rebalance/store/storetest", "~collections", "~verify", "~remote/wire"},
-	{"~mgmt", "~backlog"},
+	{"~mgmt", "~backlog", "~problems"},
 	{
 		"rebalance/client", "~backup", "~clientcheck", "~conditions", "~settings", "~diverged", "~engineconn", "~findings", "~health",
 		"~insync", "~move", "~remote/admission",

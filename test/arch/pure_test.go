@@ -24,7 +24,7 @@ import (
 var purePackages = []string{
 	"dcp/mcbp", "dcp/kvnode/internal/subdoc", "rebalance/vbmap", "rebalance/schedule",
 	"rebalance/internal/move", "rebalance/internal/capacity", "rebalance/internal/insync", "rebalance/internal/backlog",
-	"rebalance/internal/maxttl", "rebalance/internal/advice", "rebalance/internal/clocks",
+	"rebalance/internal/maxttl", "rebalance/internal/advice", "rebalance/internal/clocks", "rebalance/internal/problems",
 }
 
 // impure are packages that decisions must not use.

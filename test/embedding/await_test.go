@@ -2,6 +2,7 @@ package embedding
 
 import (
 	"context"
+	"slices"
 	"testing"
 	"time"
 
@@ -25,6 +26,11 @@ func TestUnmetConditionsAreStructured(t *testing.T) {
 				Reason: "orders: 4 vbuckets have to move",
 			},
 		}, unmet)
+		all, err := c.Problems(e.ctx)
+		require.NoError(t, err)
+		i := slices.IndexFunc(all, func(p rebalance.Problem) bool { return p.Kind == rebalance.ProblemUnbalanced })
+		require.GreaterOrEqual(t, i, 0, "%+v", all)
+		assert.Equal(t, rebalance.ActionRebalance, all[i].Remedies[1].Action)
 
 		_, err = c.Unmet(e.ctx)
 		require.ErrorIs(t, err, rebalance.ErrInvalidSetting)

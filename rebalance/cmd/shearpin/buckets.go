@@ -15,8 +15,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/config"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/console"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/serve"
-	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/trouble"
 	"github.com/shearpin/shearpin/rebalance/internal/advice"
+	"github.com/shearpin/shearpin/rebalance/internal/problems"
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
 	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
@@ -302,7 +302,7 @@ func (c *confirmation) erase(f *managerFlags, erase eraser, bucket, done string,
 		screen.Step(fmt.Sprintf("%s %s: %d documents are gone", done, bucket, change.Documents))
 		showPending(screen, change.Waiting)
 		if len(change.Serving) > 0 {
-			screen.Step("warning: " + trouble.Unflushed(change.Serving))
+			screen.Step("warning: " + problems.Unflushed(change.Serving))
 		}
 	})
 }

@@ -24,6 +24,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/advice"
 	"github.com/shearpin/shearpin/rebalance/internal/conditions"
 	"github.com/shearpin/shearpin/rebalance/internal/insync"
+	"github.com/shearpin/shearpin/rebalance/internal/problems"
 	"github.com/shearpin/shearpin/rebalance/internal/util/boundedfile"
 	"github.com/shearpin/shearpin/rebalance/internal/util/printable"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
@@ -148,8 +149,10 @@ func (f *rollingFlags) roll(work deploy.Rolling, s streams) int {
 func warnOfClientProblems(manager managerFlags, s streams) {
 	manager.ask(s, func(ctx context.Context, api *client.Client) error { // it prints its error, but the work is done anyway
 		status, err := api.Status(ctx)
-		for _, problem := range trouble.ClientProblems(status.ClientProblems) {
-			s.warn(problem.Text)
+		for _, problem := range trouble.Of(status).Summary() {
+			if problem.IsOfClients {
+				s.warn(problem.Text)
+			}
 		}
 		return err
 	})
@@ -226,7 +229,7 @@ func rollingPlan(cluster *layout.Cluster, dir string, work deploy.Rolling, statu
 				"Its replicas take over afterwards, and may lack the last plain writes.", b.Name)
 		case work.InPlace:
 			note("%s: while a node restarts, clients can't use its vbuckets, and those that need its replicas cannot accept %s.",
-				b.Name, conditions.DurableWrites(b))
+				b.Name, problems.DurableWrites(b))
 		case b.Replicas == 0, len(members) == 1:
 			return nil, fmt.Errorf("%s has no replicas that could take over: add one, or accept the downtime with --in-place", b.Name)
 		case !keepsMajority && b.HasMinDurability():
@@ -255,7 +258,7 @@ func rollingPlan(cluster *layout.Cluster, dir string, work deploy.Rolling, statu
 	if len(stalled) > 0 {
 		first.Node = stalled[0]
 	}
-	if missing := whyUnsettled(status, first); len(missing) > 0 {
+	if missing := trouble.Unsettled(status, first); len(missing) > 0 {
 		note("The cluster has not settled yet: %s.", strings.Join(missing, "; "))
 	}
 	return plan, nil
@@ -307,7 +310,7 @@ func handedOver(status client.Status, node string) (out bool, missing []string) 
 		})
 	if !out {
 		// An interrupted graceful failover may have moved some of the node's actives away.
-		return false, whyUnsettled(status, conditions.Stop{Sort: conditions.Restart, Node: node, IsOut: true})
+		return false, trouble.Unsettled(status, conditions.Stop{Sort: conditions.Restart, Node: node, IsOut: true})
 	}
-	return true, slices.Concat(busy(status.Status), notUp(status.Status), trouble.Texts(trouble.ManagerFailures(status.Managers)))
+	return true, slices.Concat(busy(status.Status), notUp(status.Status), trouble.ManagerFailures(status.Managers).Texts())
 }

@@ -32,7 +32,7 @@ func (c *planCommand) run(s streams) int {
 		}
 		if err == nil && !c.JSON {
 			status, _ := api.Status(ctx) // without a status, the plan is printed without advice
-			offersRebuild = slices.Contains(status.Advice, rebalance.Remedy(advice.RebuildFirst()))
+			offersRebuild = slices.ContainsFunc(status.Advice, func(r rebalance.Remedy) bool { return r.Action == rebalance.ActionRebuild })
 		}
 		return plan, err
 	}, func(screen *console.Console, plan *rebalance.Plan) {

@@ -315,7 +315,7 @@ func TestRecoveryOfClusterIsReportedWhileUnfinished(t *testing.T) {
 	rc.restartAll()
 	var status client.Status
 	ask(t, rc.manager.Socket(), "/status", &status)
-	assert.Contains(t, strings.Join(trouble.Texts(trouble.Of(status, nil).Findings), "\n"), way.Command, "the page has it too")
+	assert.Contains(t, fmt.Sprint(trouble.ReportOf(status, nil).Findings), way.Command, "the page has it too")
 	rc.follow(rc.run("status"), way)
 	assert.NotContains(t, rc.run("status"), "unfinished")
 	rc.requireDocuments("orders", want)

@@ -142,7 +142,7 @@ func (c *waitCommand) poll(
 		for _, f := range trouble.Managers(status.Managers) {
 			// Ignore warnings, such as one manager being down. But if Etcd is empty, the leader
 			// hasn't run its checks yet, and the warning that says so must keep us waiting.
-			if f.Level == trouble.Critical || len(status.Managers.Etcd) == 0 {
+			if f.Level == rebalance.LevelCritical || len(status.Managers.Etcd) == 0 {
 				missing = append(missing, f.Text)
 			}
 		}
@@ -157,7 +157,7 @@ func (c *waitCommand) poll(
 		missing = append(missing, notUp(status.Status)...)
 	}
 	if c.Managers {
-		missing = append(missing, trouble.Texts(trouble.ManagerFailures(status.Managers))...)
+		missing = append(missing, trouble.ManagerFailures(status.Managers).Texts()...)
 		// The status only has the result of the leader's latest periodic check of the other
 		// managers. If that check began before this command did, a manager may have been stopped
 		// since, so wait for the next check.
@@ -166,7 +166,7 @@ func (c *waitCommand) poll(
 		}
 	}
 	if c.Settled {
-		missing = append(missing, whyUnsettled(status, c.stop(conditions.Restart))...)
+		missing = append(missing, trouble.Unsettled(status, c.stop(conditions.Restart))...)
 	}
 	if c.also != nil {
 		missing = append(missing, c.also(status)...)
@@ -189,17 +189,10 @@ func (c *waitCommand) stop(restart conditions.Sort) conditions.Stop {
 }
 
 // The functions below build on the conditions of package rebalance, such as [rebalance.Healthy].
-// They add two checks that the library can't make: whether the other managers are working, and
-// whether the configured buckets exist.
-
-// whyUnsettled returns the reasons why it is not yet safe to take a machine out of service.
-func whyUnsettled(status client.Status, stop conditions.Stop) []string {
-	return slices.Concat(conditions.Reasons(stop.Obstacles(status.Status, rebalance.Settled)),
-		missingBuckets(status), trouble.Texts(trouble.ManagerFailures(status.Managers)))
-}
+// They add a check that the library can't make: whether the configured buckets exist.
 
 func unbalanced(status client.Status) []string {
-	return append(reasons(status.Status, rebalance.Balanced), missingBuckets(status)...)
+	return append(reasons(status.Status, rebalance.Balanced), trouble.MissingBuckets(status)...)
 }
 
 func busy(status rebalance.Status) []string { return conditions.Reasons(conditions.Busy(status)) }
@@ -208,14 +201,6 @@ func notUp(status rebalance.Status) []string { return conditions.Reasons(conditi
 
 func reasons(status rebalance.Status, wanted rebalance.Condition) []string {
 	return conditions.Reasons(conditions.Unmet(status, wanted))
-}
-
-// missingBuckets lists the buckets of the configuration that don't exist yet.
-func missingBuckets(status client.Status) (missing []string) {
-	for _, b := range status.Configuration.Missing {
-		missing = append(missing, b.String())
-	}
-	return missing
 }
 
 func failedOver(members []rebalance.Member) (names []string) {
@@ -230,8 +215,7 @@ func failedOver(members []rebalance.Member) (names []string) {
 // unservedBuckets says which of the buckets clients cannot use yet, and why.
 func unservedBuckets(status client.Status, buckets []string) (missing []string) {
 	for _, name := range buckets {
-		i := slices.IndexFunc(status.Buckets, func(b rebalance.BucketStatus) bool { return b.Name == name })
-		if i < 0 {
+		if !slices.ContainsFunc(status.Buckets, func(b rebalance.BucketStatus) bool { return b.Name == name }) {
 			text := fmt.Sprintf("there is no bucket %q", name)
 			for _, b := range status.Configuration.Missing {
 				if b.Name == name {
@@ -241,7 +225,7 @@ func unservedBuckets(status client.Status, buckets []string) (missing []string) 
 			missing = append(missing, text)
 			continue
 		}
-		missing = append(missing, conditions.Reasons(conditions.Unserving(status.Status, status.Buckets[i]))...)
+		missing = append(missing, conditions.Reasons(conditions.Unserving(status.Status, name))...)
 	}
 	return missing
 }

@@ -10,11 +10,11 @@ import (
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/advice"
-	"github.com/shearpin/shearpin/rebalance/internal/conditions"
 	"github.com/shearpin/shearpin/rebalance/internal/findings"
 	"github.com/shearpin/shearpin/rebalance/internal/insync"
 	"github.com/shearpin/shearpin/rebalance/internal/maxttl"
 	"github.com/shearpin/shearpin/rebalance/internal/orchestrator"
+	"github.com/shearpin/shearpin/rebalance/internal/problems"
 	"github.com/shearpin/shearpin/rebalance/internal/rebalancer"
 	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 	"github.com/shearpin/shearpin/rebalance/store"
@@ -113,7 +113,7 @@ func (a *Admin) keepCopyWarnings(ctx context.Context, doc store.BucketDoc, chain
 	}
 	for _, chain := range chains {
 		if len(chain.Replicas()) > 0 && !insync.Majority(len(chain.Members())-1, len(chain)) {
-			writes := conditions.DurableWrites(cluster.BucketStatus{BucketSettings: config.BucketSettings})
+			writes := problems.DurableWrites(cluster.BucketStatus{BucketSettings: config.BucketSettings})
 			warnings = []string{"until their replicas are rebuilt, these vbuckets cannot accept " + writes}
 		}
 	}

@@ -4,6 +4,7 @@ import (
 	"slices"
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/problems"
 )
 
 // This file decides which problems keep a machine from stopping. A stop waits for a settled
@@ -41,16 +42,15 @@ type Stop struct {
 
 // Obstacles returns the reasons why the conditions don't hold, apart from those that the stop may
 // ignore.
-func (stop Stop) Obstacles(s cluster.Status, conditions ...cluster.Condition) (unmet []cluster.Unmet) {
-	for _, p := range problems(s, conditions) {
-		if !(situation{stop, &s, p}).isExcused() {
-			unmet = append(unmet, p.Unmet)
-		}
-	}
+func (stop Stop) Obstacles(s cluster.Status, conditions ...cluster.Condition) []cluster.Unmet {
+	all := problemsOf(s)
+	found := preventing(all, conditions).Where(func(p problems.Problem) bool {
+		return !situation{stop, &s, problem{p.Unmet, p.IsOfClients, p.IsManagement}}.isExcused()
+	})
 	if stop.Sort == Permission {
-		unmet = append(unmet, slices.DeleteFunc(warnings(s), func(u cluster.Unmet) bool { return u.Node == stop.Node })...)
+		found = append(found, all.Where(func(p problems.Problem) bool { return isWarning(p) && p.Unmet.Node != stop.Node })...)
 	}
-	return unmet
+	return unmetOf(found)
 }
 
 // excuses says when each sort of stop may ignore each kind of problem. An empty cell means never.
@@ -97,6 +97,12 @@ var otherKinds = row{Permission: {isOwn}}
 // row has a list of excuses for each sort of stop. Any one of them is enough.
 type row map[Sort][]func(situation) bool
 
+// problem is a reason why a condition doesn't hold, with what a [Stop] needs to know to excuse it.
+type problem struct {
+	cluster.Unmet
+	isOfClients, isManagement bool
+}
+
 // situation is a problem that stands in the way of a stop.
 type situation struct {
 	stop    Stop
@@ -124,6 +130,14 @@ func (s situation) bucket() cluster.BucketStatus {
 	return s.status.Buckets[slices.IndexFunc(s.status.Buckets, func(b cluster.BucketStatus) bool { return b.Name == s.problem.Bucket })]
 }
 
+// ownProblem returns the problem of the stopping node.
+func (s situation) ownProblem() cluster.NodeProblem {
+	if i := slices.IndexFunc(s.status.Nodes, func(n cluster.NodeStatus) bool { return n.Node == s.stop.Node }); i >= 0 {
+		return s.status.Nodes[i].Problem
+	}
+	return ""
+}
+
 func always(situation) bool           { return true }
 func hasBegun(s situation) bool       { return s.stop.HasBegun }
 func isOut(s situation) bool          { return s.stop.IsOut }
@@ -146,11 +160,11 @@ func isShared(s situation) bool {
 
 // isAiling reports whether the stopping node has a problem that explains why replicas lag.
 func isAiling(s situation) bool {
-	return statusOf(*s.status, s.stop.Node).Problem != "" || s.bucket().Map.AwaitingDisk[s.stop.Node] > 0
+	return s.ownProblem() != "" || s.bucket().Map.AwaitingDisk[s.stop.Node] > 0
 }
 
 func isOwnStall(s situation) bool {
-	return isOwn(s) && statusOf(*s.status, s.stop.Node).Problem == cluster.NodeNotPersisting
+	return isOwn(s) && s.ownProblem() == cluster.NodeNotPersisting
 }
 
 func isFullOfCaches(s situation) bool { return s.onlyCachesFill(s.problem.Node) }
@@ -185,28 +199,10 @@ var lasting = []cluster.WarningKind{
 	cluster.WarningCertificate, cluster.WarningUnchecked, cluster.WarningUnpersisted,
 }
 
-// warnings lists what blocks permission to stop even if [cluster.Settled] holds.
-func warnings(s cluster.Status) (unmet []cluster.Unmet) {
-	const kind cluster.ProblemKind = "warning"
-	for _, n := range s.Nodes {
-		if n.Problem == cluster.NodeSlow {
-			unmet = append(unmet, ofNode(kind, n.Node, "%s: %s", n.Node, n.Reason))
-		}
+// isWarning reports whether a problem blocks permission to stop although [cluster.Settled] holds.
+func isWarning(p problems.Problem) bool {
+	if p.Kind == cluster.ProblemWarning {
+		return !slices.Contains(lasting, p.Warning.Kind) && !slices.Contains(lasting, p.Warning.Subkind)
 	}
-	for _, w := range s.Warnings {
-		if !slices.Contains(lasting, w.Kind) && !slices.Contains(lasting, w.Subkind) {
-			unmet = append(unmet, ofNode(kind, w.Node, "%s: %s", w.Node, w.Text))
-		}
-	}
-	for _, e := range s.Erasing {
-		for _, node := range e.Nodes {
-			unmet = append(unmet, ofNode(kind, node, "%s has yet to erase old copies of %s", node, e.Bucket))
-		}
-	}
-	for _, b := range s.Buckets {
-		if b.Comparison != nil && len(b.Comparison.Differences) > 0 {
-			unmet = append(unmet, ofBucket(kind, b.Name, 0, " has copies that differ"))
-		}
-	}
-	return unmet
+	return p.Kind == cluster.ProblemSlow || p.Kind == cluster.ProblemErasing || p.Kind == cluster.ProblemDiffering
 }

@@ -7,9 +7,9 @@ import (
 	"slices"
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
-	"github.com/shearpin/shearpin/rebalance/internal/conditions"
 	"github.com/shearpin/shearpin/rebalance/internal/diverged"
 	"github.com/shearpin/shearpin/rebalance/internal/planner"
+	"github.com/shearpin/shearpin/rebalance/internal/problems"
 	"github.com/shearpin/shearpin/rebalance/internal/rebalancer"
 	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 	"github.com/shearpin/shearpin/rebalance/internal/util/printable"
@@ -110,7 +110,7 @@ func (d *decision) isReplaced(m member) bool {
 	//
 	// The exception is a new address that belongs to another member with data, because the caller
 	// may have mixed up the addresses of two working nodes.
-	return isAnotherEngine && (m.isDead() || (m.isInTheWay && conditions.BucketsOn(d.Goal.Status, d.Goal.memberAt(m.wanted.Addr)) == nil))
+	return isAnotherEngine && (m.isDead() || (m.isInTheWay && problems.BucketsOn(d.Goal.Status, d.Goal.memberAt(m.wanted.Addr)) == nil))
 }
 
 // isReturning reports whether the manager is about to add m back by itself.

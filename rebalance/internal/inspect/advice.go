@@ -12,6 +12,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
 	"github.com/shearpin/shearpin/rebalance/internal/health"
 	"github.com/shearpin/shearpin/rebalance/internal/insync"
+	"github.com/shearpin/shearpin/rebalance/internal/problems"
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
 	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 	"github.com/shearpin/shearpin/rebalance/store"
@@ -25,18 +26,7 @@ func adviceForNodesDown(
 	docs []store.BucketDoc, members []cluster.Member, statuses []cluster.NodeStatus, unpolled []string,
 	losses func(nodes []string) (*cluster.UnsafeFailover, error),
 ) (ways []cluster.Remedy, unsafe *cluster.UnsafeFailover, err error) {
-	var down, back []string
-	for _, m := range members {
-		switch i := slices.IndexFunc(statuses, func(n cluster.NodeStatus) bool { return n.Node == m.Name }); {
-		case i < 0:
-		case statuses[i].Gone():
-			if slices.ContainsFunc(docs, func(doc store.BucketDoc) bool { return catalog.Needs(doc, m.Name) }) {
-				down = append(down, m.Name)
-			}
-		case m.Membership == cluster.FailedOver && statuses[i].State == cluster.NodeUp && !badDisk(statuses[i]):
-			back = append(back, m.Name)
-		}
-	}
+	down := neededButGone(docs, statuses)
 	if len(down) == 0 {
 		return nil, nil, nil
 	}
@@ -45,13 +35,19 @@ func adviceForNodesDown(
 		return nil, nil, err
 	}
 	if unsafe == nil {
+		var back []string
+		for _, n := range statuses {
+			if n.State == cluster.NodeUp && !badDisk(n) && isFailedOver(members, n.Node) {
+				back = append(back, n.Node)
+			}
+		}
 		for _, node := range catalog.InMaps(docs, back) { // otherwise the next failover also discards the copies that this node still has
-			ways = append(ways, cluster.Remedy(advice.FailedOver(node)))
+			ways = append(ways, bringBack(node))
 		}
 		return append(ways, startOrFailOver(docs, statuses, down, unpolled)), nil, nil
 	}
 	needed := lists.Intersect(down, neededFor(unsafe, docs))
-	ways = append(ways, cluster.Remedy(advice.NeededNodesDown(needed, unsafe.Losses())))
+	ways = append(ways, problems.Remedy(cluster.ProblemOutage, advice.NeededNodesDown(needed, unsafe.Losses())))
 	if others := lists.Exclude(down, needed...); len(others) > 0 {
 		if lost, err := losses(others); err == nil && lost == nil {
 			ways = append(ways, startOrFailOver(docs, statuses, others, unpolled))
@@ -60,9 +56,23 @@ func adviceForNodesDown(
 	if slices.ContainsFunc(members, func(m cluster.Member) bool {
 		return m.Membership == cluster.Active && !slices.Contains(down, m.Name)
 	}) {
-		ways = append(ways, cluster.Remedy(advice.NeededNodesLost(down)))
+		ways = append(ways, problems.Remedy(cluster.ProblemOutage, advice.NeededNodesLost(down)))
 	}
 	return ways, unsafe, nil
+}
+
+// neededButGone returns the nodes that aren't running, although buckets depend on them.
+func neededButGone(docs []store.BucketDoc, statuses []cluster.NodeStatus) (down []string) {
+	for _, n := range statuses {
+		if n.Gone() && slices.ContainsFunc(docs, func(doc store.BucketDoc) bool { return catalog.Needs(doc, n.Node) }) {
+			down = append(down, n.Node)
+		}
+	}
+	return down
+}
+
+func isFailedOver(members []cluster.Member, node string) bool {
+	return slices.ContainsFunc(members, func(m cluster.Member) bool { return m.Name == node && m.Membership == cluster.FailedOver })
 }
 
 // adviceForSwappedAgents returns the command that corrects the addresses of nodes whose agents
@@ -87,27 +97,20 @@ func adviceForSwappedAgents(
 	if len(addrs) == 0 {
 		return nil
 	}
-	return remedies(advice.Exchanged(addrs))
+	return problems.Remedies(cluster.ProblemAgent, advice.Exchanged(addrs))
 }
 
 // allowForFailover adjusts the advice in a status to take failovers into account. While a failover
 // is running, it removes the advice to run commands, which would be refused. If nodes are down that
 // the manager is going to fail over automatically, it changes the advice about them to say so.
 func allowForFailover(status *cluster.Status, docs []store.BucketDoc, healthOf func(node string) health.Node) {
-	var down []string
-	for _, n := range status.Nodes {
-		active := slices.ContainsFunc(status.Members, func(m cluster.Member) bool {
-			return m.Name == n.Node && m.Membership == cluster.Active
-		})
-		if active && n.Gone() && slices.ContainsFunc(docs, func(doc store.BucketDoc) bool { return catalog.Needs(doc, n.Node) }) {
-			down = append(down, n.Node)
-		}
-	}
-	auto, i := status.AutoFailover, slices.Index(status.Advice, cluster.Remedy(advice.NodesDown(down)))
+	auto, down := status.AutoFailover, neededButGone(docs, status.Nodes)
+	i := slices.IndexFunc(status.Advice, func(r cluster.Remedy) bool { return r.Kind == cluster.ProblemOutage && r.Command != "" })
+	advisesFailover := i >= 0 && status.Unsafe == nil
 	switch {
 	case status.State == cluster.FailingOver: // commands would be refused
 		status.Advice = slices.DeleteFunc(status.Advice, func(r cluster.Remedy) bool { return r.Command != "" })
-	case i >= 0 && auto != nil && auto.Mode == cluster.AutoFailoverOn && auto.Decision == nil &&
+	case advisesFailover && auto != nil && auto.Mode == cluster.AutoFailoverOn && auto.Decision == nil &&
 		auto.Count+len(down) <= auto.MaxNodes && status.Maintenance == nil:
 		// Don't promise an automatic failover if another node is in a crash loop. Each of its
 		// crashes may leave too few nodes up for a failover, or take away a copy that the failover
@@ -115,9 +118,11 @@ func allowForFailover(status *cluster.Status, docs []store.BucketDoc, healthOf f
 		interferes := func(m cluster.Member) bool {
 			return m.Membership == cluster.Active && !slices.Contains(down, m.Name) && !healthOf(m.Name).CrashingSince.IsZero()
 		}
-		evades := func(node string) bool { return evadesFailover(healthOf(node), auto.After.Duration()) }
+		evades := func(node string) bool {
+			return isFailedOver(status.Members, node) || evadesFailover(healthOf(node), auto.After.Duration())
+		}
 		if !slices.ContainsFunc(down, evades) && !slices.ContainsFunc(status.Members, interferes) {
-			status.Advice[i] = cluster.Remedy(advice.NodesDownWatched(down))
+			status.Advice[i] = problems.Remedy(cluster.ProblemOutage, advice.NodesDownWatched(down))
 		}
 	}
 }
@@ -155,10 +160,10 @@ func startOrFailOver(docs []store.BucketDoc, statuses []cluster.NodeStatus, down
 	// would have to take over from it: if the slow node didn't answer, the failover would stop
 	// halfway, and take working vbuckets offline.
 	if len(slow) > 0 {
-		return cluster.Remedy(advice.NeededNodesDown(down,
+		return problems.Remedy(cluster.ProblemOutage, advice.NeededNodesDown(down,
 			"a failover may not complete until the manager's connection to "+advice.And(slow)+" works again"))
 	}
-	return cluster.Remedy(advice.NodesDown(down))
+	return problems.Remedy(cluster.ProblemOutage, advice.NodesDown(down))
 }
 
 // adviceForMaintenance returns advice if an engine has restarted during a maintenance window, and
@@ -171,14 +176,14 @@ func adviceForMaintenance(status cluster.Status, docs []store.BucketDoc) []clust
 	if status.Maintenance == nil || !slices.ContainsFunc(status.Nodes, lacksBuckets) {
 		return nil
 	}
-	return remedies(advice.WrongInMaintenance()...)
+	return problems.Remedies(cluster.ProblemMaintenance, advice.WrongInMaintenance()...)
 }
 
 // adviceForClocks returns what to do about the nodes whose clocks are wrong.
 func adviceForClocks(statuses []cluster.NodeStatus) (ways []cluster.Remedy) {
 	for _, n := range statuses {
 		if n.Problem == cluster.NodeWrongClock {
-			ways = append(ways, cluster.Remedy(advice.WrongClock(n.Node)))
+			ways = append(ways, forNode(cluster.ProblemNode, n.Node, advice.WrongClock(n.Node)))
 		}
 	}
 	return ways
@@ -193,7 +198,7 @@ const takeoverStall = 5 * time.Second
 func adviceForStalledTakeover(moves []cluster.MoveStatus, now time.Time) []cluster.Remedy {
 	for _, m := range moves {
 		if m.Step == cluster.StepTakeover && now.Sub(m.Advanced) >= takeoverStall {
-			return remedies(advice.StalledTakeover(m.From, m.To))
+			return problems.Remedies(cluster.ProblemStuck, advice.StalledTakeover(m.From, m.To))
 		}
 	}
 	return nil
@@ -246,7 +251,7 @@ func adviceForMissingCopies(
 		case badDisk(statuses[i]):
 			full = append(full, m.Name) // adding it back would cancel the rebuild, and the rebalance would fail
 		default:
-			ways = append(ways, cluster.Remedy(advice.FailedOver(m.Name)))
+			ways = append(ways, bringBack(m.Name))
 		}
 	}
 	needed := catalog.InMaps(docs, active)
@@ -256,12 +261,12 @@ func adviceForMissingCopies(
 	for _, node := range catalog.InMaps(docs, failedOver) { // this advice comes last, because it discards copies that work again
 		switch {
 		case slices.ContainsFunc(statuses, func(n cluster.NodeStatus) bool { return n.Node == node && n.State == cluster.NodeUnknown }):
-			ways = append(ways, cluster.Remedy(advice.Silent([]string{node}))) // if it is up, it should be added back instead
+			ways = append(ways, forNode(cluster.ProblemFailedOver, node, advice.Silent([]string{node}))) // if it is up, it should be added back instead
 		// Only advise finishing the node's failover if that loses no data. The check for that
 		// assumes that every other node still has all its data, even if it is down. A restarting
 		// node may have lost some, so give no such advice while a node with copies is restarting.
 		case !restarting && safe(node):
-			ways = append(ways, cluster.Remedy(advice.PartlyFailedOver(node)))
+			ways = append(ways, forNode(cluster.ProblemFailedOver, node, advice.PartlyFailedOver(node)))
 		}
 	}
 	short := false
@@ -281,25 +286,25 @@ func adviceForMissingCopies(
 	switch {
 	case len(ways) > 0:
 	case lost && len(failedOver) > 0:
-		ways = remedies(advice.Lost(failedOver[0]), advice.GiveUp())
+		ways = recoverLost(failedOver)
 	case len(returned) > 0:
-		ways = remedies(advice.LostReturned())
+		ways = append(ways, problems.Doing(cluster.ActionRebalance, cluster.ProblemNoActive, advice.LostReturned()))
 		isDown := func(n cluster.NodeStatus) bool { return slices.Contains(returned, n.Node) && n.Gone() }
 		if i := slices.IndexFunc(statuses, isDown); i >= 0 {
-			ways = remedies(advice.ReturnedIsDown(statuses[i].Node))
+			ways = problems.Remedies(cluster.ProblemNoActive, advice.ReturnedIsDown(statuses[i].Node))
 		}
 	case lost && !held:
-		ways = remedies(advice.LostForGood())
+		ways = recoverLost(nil)
 	case held || !short:
 	case len(catalog.InMaps(docs, full)) > 0: // a rebalance would be refused until that disk is repaired
 	case room:
-		ways = remedies(advice.TooFewReplicas())
+		ways = append(ways, buildReplicas())
 	default:
-		ways = remedies(advice.TooFewNodes(lists.Exclude(failedOver, full...)))
+		ways = append(ways, findNode(lists.Exclude(failedOver, full...)))
 	}
 	for _, n := range statuses {
 		if slices.Contains(full, n.Node) && n.Problem != cluster.NodeNotPersisting { // adviceForStalledDisks covers the latter
-			ways = append(ways, cluster.Remedy(advice.BadDisk(n.Node)))
+			ways = append(ways, forNode(cluster.ProblemFailedOver, n.Node, advice.BadDisk(n.Node)))
 		}
 	}
 	return ways
@@ -364,7 +369,7 @@ func (in *Inspector) plans(ctx context.Context, docs []store.BucketDoc, returns 
 	if l.Remove && len(down) > 0 {
 		way = advice.LeavingDown(l.Nodes, down, buckets)
 	}
-	p.leaving, p.finish = l.Nodes, remedies(way)
+	p.leaving, p.finish = l.Nodes, []cluster.Remedy{problems.Doing(cluster.ActionRemove, cluster.ProblemUnfinished, way)}
 	return p
 }
 
@@ -386,7 +391,7 @@ func (in *Inspector) adviceForStoppedFailover(ctx context.Context, returns []clu
 	if !wasStopped {
 		return nil, nil
 	}
-	return remedies(advice.StoppedFailover(nodes)), nil
+	return problems.Remedies(cluster.ProblemUnfinished, advice.StoppedFailover(nodes)), nil
 }
 
 // isRebuildStuck reports whether retrying the failed rebuild of replicas is unlikely to help. That
@@ -402,7 +407,7 @@ func (in *Inspector) isRebuildStuck(docs []store.BucketDoc) bool {
 // be removed, or a node that was added back has yet to get all its vbuckets.
 func (p plans) remaining() []cluster.Remedy {
 	if p.finish == nil && p.halfBack {
-		return remedies(advice.Healed(nil))
+		return []cluster.Remedy{problems.Doing(cluster.ActionRebalance, cluster.ProblemMoves, advice.Healed(nil))}
 	}
 	return p.finish
 }
@@ -412,13 +417,11 @@ func (p plans) remaining() []cluster.Remedy {
 // followed it.
 func (p plans) reconcile(ways []cluster.Remedy) (kept []cluster.Remedy) {
 	for _, way := range ways {
-		addsBack := func(node string) bool { return way.Command == advice.FailedOver(node).Command }
-		rebalances := way.Command == advice.Unfinished().Command ||
-			slices.Contains(p.finish, way) || slices.ContainsFunc(p.leaving, addsBack)
+		rebalances := way.Action == cluster.ActionRebalance || way.Action == cluster.ActionRemove || addsBack(way, p.leaving...)
 		switch {
-		case !p.imminent && slices.ContainsFunc(p.unhealthy, addsBack):
-			way = cluster.Remedy(advice.Awaited(p.unhealthy))
-		case p.imminent && rebalances, slices.ContainsFunc(p.awaited, addsBack):
+		case !p.imminent && addsBack(way, p.unhealthy...):
+			way = problems.Remedy(cluster.ProblemFailedOver, advice.Awaited(p.unhealthy))
+		case p.imminent && rebalances, addsBack(way, p.awaited...):
 			continue
 		case rebalances && p.finish != nil:
 			way = p.finish[0]

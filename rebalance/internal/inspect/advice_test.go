@@ -8,6 +8,7 @@ import (
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/advice"
+	"github.com/shearpin/shearpin/rebalance/internal/problems"
 	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
@@ -69,7 +70,10 @@ func TestAFailoverIsOnlyAdvisedIfAnotherNodeHasACopy(t *testing.T) {
 		})
 		require.NoError(t, err)
 		if unsafe != nil {
-			c.want = append(c.want, cluster.Remedy(advice.NeededNodesLost(unsafe.Nodes)))
+			c.want = append(c.want, problems.Remedy(cluster.ProblemOutage, advice.NeededNodesLost(unsafe.Nodes)))
+		}
+		for i := range c.want {
+			c.want[i].Kind = cluster.ProblemOutage
 		}
 		assert.Equal(t, c.want, ways, "%v", c.down)
 		assert.Equal(t, len(c.want) > 0 && c.want[0].Command == "", unsafe != nil, "for programs")
@@ -82,8 +86,8 @@ func TestFailoverFromPossiblyServingNodeToSlowNodeIsNotAdvised(t *testing.T) {
 		return startOrFailOver(docs, []cluster.NodeStatus{{Node: "n0", State: cluster.NodeDown, Problem: problem}},
 			[]string{"n0"}, []string{unpolled})
 	}
-	assert.Equal(t, cluster.Remedy{Text: "Start n0: a failover may not complete until the manager's connection to n1 works again"},
-		advised(cluster.NodeFrozen, "n1"))
+	assert.Equal(t, "Start n0: a failover may not complete until the manager's connection to n1 works again",
+		advised(cluster.NodeFrozen, "n1").String())
 	assert.Equal(t, "shearpin failover n0", advised(cluster.NodeFrozen, "n2").Command, "n2 takes nothing over")
 	assert.Equal(t, "shearpin failover n0", advised(cluster.NodeRefused, "n1").Command, "n0 serves nothing")
 }
@@ -175,6 +179,7 @@ func TestAddBackIsNotAdvisedForANodeWithAFullDisk(t *testing.T) {
 		assert.Equal(t, want, ways[0].Command)
 		assert.Equal(t, cluster.Remedy{
 			Text: "Free up space on the disk of n9, or repair or replace the disk. Don't add the node back before that",
+			Kind: cluster.ProblemFailedOver, Node: "n9",
 		}, ways[1])
 	}
 }

@@ -14,6 +14,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
 	"github.com/shearpin/shearpin/rebalance/internal/health"
 	"github.com/shearpin/shearpin/rebalance/internal/nodes"
+	"github.com/shearpin/shearpin/rebalance/internal/problems"
 	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 	"github.com/shearpin/shearpin/rebalance/internal/util/printable"
 	"github.com/shearpin/shearpin/rebalance/store"
@@ -81,21 +82,21 @@ func (in *Inspector) connectionWarnings(members []cluster.Member) []cluster.Node
 }
 
 // adviceForClients returns one cure for each kind of problem.
-func adviceForClients(problems []cluster.HealthProblem) (cures []cluster.Remedy) {
+func adviceForClients(found []cluster.HealthProblem) (cures []cluster.Remedy) {
 	affected := map[cluster.ProblemKind][]string{}
-	for _, p := range problems {
+	for _, p := range found {
 		affected[p.Kind] = lists.Union(affected[p.Kind], p.Nodes)
 	}
 	for _, kind := range slices.Sorted(maps.Keys(affected)) {
 		switch kind {
 		case cluster.ProblemConnection:
-			cures = append(cures, cluster.Remedy(advice.NoClientConnections(affected[kind])))
+			cures = append(cures, problems.Remedy(kind, advice.NoClientConnections(affected[kind])))
 		case cluster.ProblemCertificate:
-			cures = append(cures, cluster.Remedy(advice.BadCertificates()))
+			cures = append(cures, problems.Remedy(kind, advice.BadCertificates()))
 		case cluster.ProblemManagement:
-			cures = append(cures, cluster.Remedy(advice.NoManagementPort()))
+			cures = append(cures, problems.Remedy(kind, advice.NoManagementPort()))
 		default:
-			cures = append(cures, cluster.Remedy(advice.TrafficDisabled()))
+			cures = append(cures, problems.Remedy(kind, advice.TrafficDisabled()))
 		}
 	}
 	return cures
@@ -104,6 +105,7 @@ func adviceForClients(problems []cluster.HealthProblem) (cures []cluster.Remedy)
 // adviceForStalledDisks gives advice for nodes that have stopped writing to disk. The advice says
 // how to save the changes that those nodes only have in memory.
 func adviceForStalledDisks(status cluster.Status, docs []store.BucketDoc) (cures []cluster.Remedy) {
+	const kind = cluster.ProblemNotPersisting
 	// If an unsafe failover has lost a vbucket, the map no longer says which node had it. Any of
 	// the stalled nodes might then hold the only copy.
 	hasLostVBuckets := slices.ContainsFunc(docs, func(doc store.BucketDoc) bool {
@@ -113,24 +115,23 @@ func adviceForStalledDisks(status cluster.Status, docs []store.BucketDoc) (cures
 		if n.Problem != cluster.NodeNotPersisting {
 			continue
 		}
-		isFailedOver := slices.ContainsFunc(status.Members, func(m cluster.Member) bool {
-			return m.Name == n.Node && m.Membership == cluster.FailedOver
-		})
 		returnsByItself := slices.ContainsFunc(status.Returns, func(r cluster.Return) bool { return r.Node == n.Node && !r.Manual })
 		isNeeded := hasLostVBuckets || len(catalog.InChains(docs, []string{n.Node})) > 0
-		if isFailedOver && !returnsByItself && status.State != cluster.FailingOver && isNeeded {
-			cures = append(cures, cluster.Remedy(advice.NotPersistingHalfFailedOver(n.Node)))
+		if isFailedOver(status.Members, n.Node) && !returnsByItself && status.State != cluster.FailingOver && isNeeded {
+			cures = append(cures, addingBack(kind, n.Node, advice.NotPersistingHalfFailedOver(n.Node)))
 		}
 		hasOnlyCopy := func(doc store.BucketDoc) bool {
 			return slices.ContainsFunc(doc.Map, func(c vbmap.Chain) bool { return slices.Equal(c.Members(), []string{n.Node}) })
 		}
 		switch {
 		case !isNeeded:
-			cures = append(cures, cluster.Remedy(advice.NotPersistingHandedOver(n.Node)))
+			cures = append(cures, forNode(kind, n.Node, advice.NotPersistingHandedOver(n.Node)))
 		case hasLostVBuckets, slices.ContainsFunc(docs, hasOnlyCopy):
-			cures = append(cures, cluster.Remedy(advice.NotPersistingOnlyCopies(n.Node)))
+			remove := forNode(kind, n.Node, advice.NotPersistingOnlyCopies(n.Node))
+			remove.Action = cluster.ActionRemove
+			cures = append(cures, remove)
 		default:
-			cures = append(cures, cluster.Remedy(advice.NotPersisting(n.Node)))
+			cures = append(cures, forNode(kind, n.Node, advice.NotPersisting(n.Node)))
 		}
 	}
 	return cures

@@ -16,6 +16,7 @@ func collectionProblems(doc store.BucketDoc) (problems []cluster.HealthProblem, 
 	add := func(text string, nodes ...string) {
 		problems = append(problems, cluster.HealthProblem{Kind: cluster.ProblemCollections, Nodes: nodes, Text: text})
 	}
+	advise := func(way advice.Advice) { ways = append(ways, forBucket(cluster.ProblemCollections, doc.Name, way)) }
 	record, err := collections.ParseRecord(doc.Collections)
 	if err != nil {
 		add(err.Error())
@@ -29,16 +30,17 @@ func collectionProblems(doc store.BucketDoc) (problems []cluster.HealthProblem, 
 		return problems, nil
 	}
 	add(fmt.Sprintf("its collections are in conflict, so they can't change and no active may move: %v", c)) // it concerns all nodes
-	ways = append(ways, cluster.Remedy(advice.SaveConflictingCollections(doc.Name)))
+	advise(advice.SaveConflictingCollections(doc.Name))
 	if c.HasDroppedScope() {
-		return problems, append(ways, cluster.Remedy(advice.DropOrphanedCollection(doc.Name, c[1].WithID())))
+		advise(advice.DropOrphanedCollection(doc.Name, c[1].WithID()))
+		return problems, ways
 	}
 	for i, v := range c {
 		switch {
 		case c.CanKeep(1 - i):
-			ways = append(ways, cluster.Remedy(advice.DropConflictingCollection(doc.Name, v.WithID(), c[1-i].WithID())))
+			advise(advice.DropConflictingCollection(doc.Name, v.WithID(), c[1-i].WithID()))
 		case !c.CanKeep(i) && !v.Dropped:
-			ways = append(ways, cluster.Remedy(advice.DropBothCollections(doc.Name, v.WithID())))
+			advise(advice.DropBothCollections(doc.Name, v.WithID()))
 		}
 	}
 	return problems, ways

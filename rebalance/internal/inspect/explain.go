@@ -16,6 +16,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 	"github.com/shearpin/shearpin/rebalance/internal/nodes"
 	"github.com/shearpin/shearpin/rebalance/internal/orchestrator"
+	"github.com/shearpin/shearpin/rebalance/internal/problems"
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
 	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 	"github.com/shearpin/shearpin/rebalance/store"
@@ -230,11 +231,12 @@ func (f *vbucketFacts) explainHeld(e *cluster.Explanation) (found []cluster.Find
 		var exchanged *cluster.ExchangedNodesError
 		switch {
 		case errors.As(f.hold, new(*cluster.StoreOlderError)):
-			finding.Remedies = remedies(advice.StoreOlder(e.Bucket))
+			finding.Remedies = problems.Remedies(cluster.ProblemHold, advice.StoreOlder(e.Bucket))
 		case errors.As(f.hold, &exchanged):
-			finding.Remedies = remedies(advice.Exchanged(exchanged.Addrs))
+			finding.Remedies = problems.Remedies(cluster.ProblemHold, advice.Exchanged(exchanged.Addrs))
 		case errors.As(f.hold, &unconfirmed):
-			finding.Remedies = remedies(advice.Silent(unconfirmed.Nodes), advice.StoreUnconfirmed(e.Bucket, unconfirmed.Nodes))
+			finding.Remedies = problems.Remedies(cluster.ProblemHold,
+				advice.Silent(unconfirmed.Nodes), advice.StoreUnconfirmed(e.Bucket, unconfirmed.Nodes))
 		}
 		found = append(found, finding)
 	}
@@ -245,7 +247,7 @@ func (f *vbucketFacts) explainHeld(e *cluster.Explanation) (found []cluster.Find
 	case e.Chain.Active() == vbmap.Undefined:
 		found = append(found, cluster.Finding{
 			Code: cluster.FoundLost, Text: "The map has no active for this vbucket: clients can neither read nor write it.",
-			Remedies: f.recoveryAdvice(),
+			Remedies: recoverLost(f.failedOver),
 		})
 	}
 	return found
@@ -274,17 +276,17 @@ func (f *vbucketFacts) releaseAdvice(why error) []cluster.Remedy {
 		for i, kept := range conflict.Copies {
 			ways[i] = advice.Conflict(conflict.Bucket, conflict.VB, kept.Node, kept.HighSeqno)
 		}
-		return remedies(ways...)
+		return problems.Remedies(cluster.ProblemHeldVBuckets, ways...)
 	case errors.As(why, &half):
 		fullest := half.Nodes[0]
 		if copies := f.fullestFirst(half.Nodes); len(copies) > 0 {
 			fullest = copies[0].Node
 		}
-		return remedies(advice.Incomplete(f.doc.Name, f.vb, fullest))
+		return problems.Remedies(cluster.ProblemHeldVBuckets, advice.Incomplete(f.doc.Name, f.vb, fullest))
 	case errors.As(why, &orphaned):
 		return f.chooseAmong(orphaned.Nodes)
 	}
-	return f.recoveryAdvice()
+	return recoverLost(f.failedOver)
 }
 
 // chooseAmong returns the advice for a vbucket whose data is only on the given nodes, which are
@@ -292,10 +294,10 @@ func (f *vbucketFacts) releaseAdvice(why error) []cluster.Remedy {
 // that has the highest seqno.
 func (f *vbucketFacts) chooseAmong(nodes []string) (ways []cluster.Remedy) {
 	if len(f.doc.Map[f.vb].Members()) > 0 {
-		ways = []cluster.Remedy{{Text: "Start the nodes of its chain with the files that they had"}}
+		ways = []cluster.Remedy{{Kind: cluster.ProblemHeldVBuckets, Text: "Start the nodes of its chain with the files that they had"}}
 	}
 	for _, kept := range f.fullestFirst(nodes) {
-		ways = append(ways, cluster.Remedy(advice.Conflict(f.doc.Name, f.vb, kept.Node, kept.Seqno)))
+		ways = append(ways, problems.Remedy(cluster.ProblemHeldVBuckets, advice.Conflict(f.doc.Name, f.vb, kept.Node, kept.Seqno)))
 	}
 	return ways
 }
@@ -307,19 +309,11 @@ func (f *vbucketFacts) fullestFirst(nodes []string) []cluster.ExplainedCopy {
 	return copies
 }
 
-// recoveryAdvice returns how to bring back a vbucket without any data.
-func (f *vbucketFacts) recoveryAdvice() []cluster.Remedy {
-	if len(f.failedOver) > 0 {
-		return remedies(advice.Lost(f.failedOver[0]), advice.GiveUp())
-	}
-	return remedies(advice.LostForGood())
-}
-
 func (f *vbucketFacts) startOrFailOver(nodes []string) []cluster.Remedy {
-	ways := remedies(advice.Silent(nodes))
+	ways := problems.Remedies(cluster.ProblemOutage, advice.Silent(nodes))
 	nodes = lists.Exclude(nodes, lists.Exclude(f.failedOver, f.doc.Map.Nodes()...)...)
 	if len(nodes) > 0 && !f.unsafe(nodes) {
-		ways = append(ways, cluster.Remedy(advice.NoAnswer(nodes)))
+		ways = append(ways, problems.Remedy(cluster.ProblemOutage, advice.NoAnswer(nodes)))
 	}
 	return ways
 }
@@ -384,14 +378,13 @@ func (f *vbucketFacts) repairAdvice() []cluster.Remedy {
 		return nil
 	}
 	if f.manager.State != cluster.Idle {
-		return []cluster.Remedy{
-			{Text: fmt.Sprintf("The janitor will repair this automatically once the manager is idle (now: %s)", f.manager.State)},
-		}
+		text := fmt.Sprintf("The janitor will repair this automatically once the manager is idle (now: %s)", f.manager.State)
+		return []cluster.Remedy{{Text: text, Kind: cluster.ProblemRepair}}
 	}
 	if f.maintenance {
-		return remedies(advice.WrongInMaintenance()...)
+		return problems.Remedies(cluster.ProblemMaintenance, advice.WrongInMaintenance()...)
 	}
-	return remedies(advice.Wrong())
+	return problems.Remedies(cluster.ProblemRepair, advice.Wrong())
 }
 
 // explainStreams finds replicas that get no changes.
@@ -416,7 +409,7 @@ func (f *vbucketFacts) explainDiverged(e *cluster.Explanation) (found []cluster.
 		if c.VB != e.VB {
 			continue
 		}
-		ways := remedies(advice.Diverged(c.Node), advice.DivergedVBucket(e.Bucket, e.VB, c.Node))
+		ways := problems.Remedies(cluster.ProblemDiverged, advice.Diverged(c.Node), advice.DivergedVBucket(e.Bucket, e.VB, c.Node))
 		if c.Changes > c.Missing { // the advice that loses the least comes first
 			slices.Reverse(ways)
 		}
@@ -438,10 +431,10 @@ func (f *vbucketFacts) explainMissingReplicas(e *cluster.Explanation) []cluster.
 	}
 	finding := cluster.Finding{Code: cluster.FoundShort, Text: fmt.Sprintf("It has %d of %d replicas.", has, wants)}
 	if len(f.active) > len(e.Chain.Members()) {
-		finding.Remedies = remedies(advice.TooFewReplicas())
+		finding.Remedies = []cluster.Remedy{buildReplicas()}
 	} else {
 		finding.Text += " There is no node left to hold another replica."
-		finding.Remedies = remedies(advice.TooFewNodes(f.failedOver))
+		finding.Remedies = []cluster.Remedy{findNode(f.failedOver)}
 	}
 	return []cluster.Finding{finding}
 }
@@ -457,7 +450,7 @@ func (f *vbucketFacts) explainMoves(e *cluster.Explanation) []cluster.Finding {
 	case e.Target != nil:
 		return []cluster.Finding{f.explainUnmoved(e)}
 	}
-	next := remedies(advice.NotBalanced()...)
+	next := problems.ToBalance()
 	finding := cluster.Finding{
 		Code: cluster.FoundInPlace,
 		Text: "The vbucket is where it should be: no rebalance is running, and none has left its move unfinished.",
@@ -487,7 +480,7 @@ func (f *vbucketFacts) moving(e *cluster.Explanation) cluster.Finding {
 	switch m.Step {
 	case "", cluster.StepFiles, cluster.StepReplica, cluster.StepStream, cluster.StepBackfill,
 		cluster.StepPersist, cluster.StepTopology, cluster.StepBarrier, cluster.StepVerify:
-		finding.Remedies = remedies(advice.Moving(e.Bucket, e.VB))
+		finding.Remedies = problems.Remedies(cluster.ProblemMoves, advice.Moving(e.Bucket, e.VB))
 	}
 	return finding
 }
@@ -522,7 +515,7 @@ func (f *vbucketFacts) explainWaiting(e *cluster.Explanation, p cluster.Progress
 	switch p.State {
 	case cluster.Paused:
 		finding.Text += " The rebalance is paused."
-		finding.Remedies = remedies(advice.Paused())
+		finding.Remedies = problems.Remedies(cluster.ProblemPaused, advice.Paused())
 	case cluster.Stopping:
 		finding.Text += " The rebalance is being stopped, so the vbucket will not move."
 	}
@@ -533,7 +526,7 @@ func (f *vbucketFacts) explainWaiting(e *cluster.Explanation, p cluster.Progress
 func (f *vbucketFacts) explainUnmoved(e *cluster.Explanation) cluster.Finding {
 	finding := cluster.Finding{
 		Code: cluster.FoundUnmoved, Text: fmt.Sprintf("An earlier rebalance planned to move it to %v", e.Target),
-		Remedies: remedies(advice.Unfinished()),
+		Remedies: []cluster.Remedy{problems.Doing(cluster.ActionRebalance, cluster.ProblemUnfinished, advice.Unfinished())},
 	}
 	if len(f.manager.Reports) > 0 {
 		last := &f.manager.Reports[0]
@@ -555,15 +548,6 @@ func (f *vbucketFacts) explainUnmoved(e *cluster.Explanation) cluster.Finding {
 		finding.Text += " The rebalance will be retried automatically."
 	}
 	return finding
-}
-
-// remedies turns advice into the remedies of a finding.
-func remedies(ways ...advice.Advice) []cluster.Remedy {
-	remedies := make([]cluster.Remedy, len(ways))
-	for i, way := range ways {
-		remedies[i] = cluster.Remedy(way)
-	}
-	return remedies
 }
 
 // sentence turns the text of an error into a sentence.

@@ -7,6 +7,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/advice"
 	"github.com/shearpin/shearpin/rebalance/internal/insync"
+	"github.com/shearpin/shearpin/rebalance/internal/problems"
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
 	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 	"github.com/shearpin/shearpin/rebalance/store"
@@ -17,7 +18,9 @@ import (
 // missing replicas on the surviving nodes would restore durable writes sooner than filling a new
 // node.
 func (in *Inspector) offerRebuild(ctx context.Context, docs []store.BucketDoc, ways []cluster.Remedy) []cluster.Remedy {
-	i := slices.Index(ways, cluster.Remedy(advice.TooFewReplicas()))
+	i := slices.IndexFunc(ways, func(r cluster.Remedy) bool {
+		return r.Kind == cluster.ProblemTooFewReplicas && r.Action == cluster.ActionRebalance
+	})
 	if i < 0 || in.AutoFailover.Status().Rebuild != nil {
 		return ways
 	}
@@ -32,7 +35,7 @@ func (in *Inspector) offerRebuild(ctx context.Context, docs []store.BucketDoc, w
 		// faster.
 		replacing := len(in.Members.FailedOver()) > 0 || len(lists.Exclude(active, survivors...)) > 0
 		if replacing && slices.ContainsFunc(doc.Map, helps) && !in.Orchestrator.HasAddedBack(ctx, doc) {
-			return slices.Insert(ways, i, cluster.Remedy(advice.RebuildFirst()))
+			return slices.Insert(ways, i, problems.Doing(cluster.ActionRebuild, cluster.ProblemTooFewReplicas, advice.RebuildFirst()))
 		}
 	}
 	return ways

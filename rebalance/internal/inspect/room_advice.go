@@ -7,13 +7,14 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/advice"
 	"github.com/shearpin/shearpin/rebalance/internal/capacity"
 	"github.com/shearpin/shearpin/rebalance/internal/health"
+	"github.com/shearpin/shearpin/rebalance/internal/problems"
 )
 
 // adviceForRoom returns advice on making room for missing replicas that don't fit into their
 // bucket's memory quota. It only does so if the status advises a rebalance to build those replicas,
 // because that rebalance would be refused.
 func (in *Inspector) adviceForRoom(status cluster.Status) (ways []cluster.Remedy) {
-	if !slices.ContainsFunc(status.Advice, func(r cluster.Remedy) bool { return r.Command == advice.TooFewReplicas().Command }) {
+	if !slices.ContainsFunc(status.Advice, does(cluster.ActionRebalance)) {
 		return nil
 	}
 	active, failedOver := in.Members.ByMembership()
@@ -24,7 +25,8 @@ func (in *Inspector) adviceForRoom(status cluster.Status) (ways []cluster.Remedy
 		}
 		memory := func(node string) health.Memory { return in.Health.Memory(node, b.Name) }
 		if quota := capacity.QuotaForReplicas(b, len(active), memory); quota > 0 {
-			crowded, ways = append(crowded, b.Name), append(ways, cluster.Remedy(advice.QuotaForReplicas(b.Name, quota)))
+			crowded = append(crowded, b.Name)
+			ways = append(ways, forBucket(cluster.ProblemTooFewReplicas, b.Name, advice.QuotaForReplicas(b.Name, quota)))
 		}
 	}
 	for _, n := range failedOver {
@@ -35,6 +37,6 @@ func (in *Inspector) adviceForRoom(status cluster.Status) (ways []cluster.Remedy
 	if len(crowded) == 0 || len(down) == 0 {
 		return ways
 	}
-	return append(remedies(advice.NeededNodesDown(down, "the other nodes have no room for all replicas of "+advice.Buckets(crowded))),
-		ways...)
+	start := advice.NeededNodesDown(down, "the other nodes have no room for all replicas of "+advice.Buckets(crowded))
+	return append(problems.Remedies(cluster.ProblemTooFewReplicas, start), ways...)
 }

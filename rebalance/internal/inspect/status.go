@@ -12,6 +12,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/nodes"
 	"github.com/shearpin/shearpin/rebalance/internal/orchestrator"
 	"github.com/shearpin/shearpin/rebalance/internal/planner"
+	"github.com/shearpin/shearpin/rebalance/internal/problems"
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
 	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 	"github.com/shearpin/shearpin/rebalance/store"
@@ -156,7 +157,7 @@ func (in *Inspector) ReadStatus(ctx context.Context, withForecast bool) (cluster
 	status.Advice = append(adviceForMaintenance(status, docs), status.Advice...)
 	for _, n := range status.Nodes {
 		if n.Problem == cluster.NodeFull && len(catalog.InMaps(docs, []string{n.Node})) > 0 {
-			status.Advice = append(status.Advice, cluster.Remedy(advice.Full(n.Node)))
+			status.Advice = append(status.Advice, forNode(cluster.ProblemFull, n.Node, advice.Full(n.Node)))
 		}
 	}
 	status.ClientProblems, status.Warnings = in.clientProblems(docs), append(status.Warnings, in.connectionWarnings(status.Members)...)
@@ -190,7 +191,7 @@ func (in *Inspector) ReadStatus(ctx context.Context, withForecast bool) (cluster
 		bucket.Map.AwaitingDisk = condition.AwaitingDisk
 		for _, stream := range condition.Lagging {
 			if len(status.Advice) == 0 && !lacksAgent(status.Nodes, stream.Producer) {
-				status.Advice = remedies(advice.Lagging(stream.Consumer, stream.Producer))
+				status.Advice = problems.Remedies(cluster.ProblemOutOfSync, advice.Lagging(stream.Consumer, stream.Producer))
 			}
 		}
 		if bucket.Comparison, err = in.Comparison(ctx, doc); err != nil {

@@ -3,10 +3,10 @@ package inspect
 import (
 	"fmt"
 	"slices"
-	"strings"
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/advice"
+	"github.com/shearpin/shearpin/rebalance/internal/problems"
 )
 
 // allowForUnfinishedWork returns the advice of a status, adapted to the work that was left
@@ -14,14 +14,14 @@ import (
 func allowForUnfinishedWork(s cluster.Status) []cluster.Remedy {
 	ways := allowForRestart(s)
 	if s.Replacement.Unfinished {
-		ways = append(ways, cluster.Remedy(advice.UnfinishedReplacement()))
+		ways = append(ways, problems.Remedy(cluster.ProblemReplacement, advice.UnfinishedReplacement()))
 	}
-	if !slices.ContainsFunc(ways, func(r cluster.Remedy) bool { return strings.HasPrefix(r.Command, advice.Unfinished().Command) }) {
+	if !slices.ContainsFunc(ways, does(cluster.ActionRebalance, cluster.ActionRebuild, cluster.ActionRemove, cluster.ActionRecreate)) {
 		return ways
 	}
 	ways = append(chooseCopyFirst(s), ways...)
 	if last := s.LastReport; last != nil && last.LoadError != "" {
-		ways = append(remedies(advice.FixEngineFirst(last.LoadError)), ways...)
+		ways = append(problems.Remedies(cluster.ProblemUnfinished, advice.FixEngineFirst(last.LoadError)), ways...)
 	}
 	return ways
 }
@@ -34,10 +34,10 @@ func allowForRestart(s cluster.Status) []cluster.Remedy {
 	if !restart.Unfinished {
 		return ways
 	}
-	if slices.ContainsFunc(s.Members, func(m cluster.Member) bool { return m.Name == restart.Node && m.Membership == cluster.FailedOver }) {
+	if isFailedOver(s.Members, restart.Node) {
 		out = restart.Node
-		replaced := []string{advice.FailedOver(out).Command, advice.TooFewReplicas().Command, advice.RebuildFirst().Command}
-		ways = slices.DeleteFunc(slices.Clone(ways), func(r cluster.Remedy) bool { return slices.Contains(replaced, r.Command) })
+		rebalances := does(cluster.ActionRebalance, cluster.ActionRebuild)
+		ways = slices.DeleteFunc(slices.Clone(ways), func(r cluster.Remedy) bool { return addsBack(r, out) || rebalances(r) })
 	}
 	var flags []string
 	if restart.Run {
@@ -49,7 +49,7 @@ func allowForRestart(s cluster.Status) []cluster.Remedy {
 	if restart.InPlace {
 		flags = append(flags, "--in-place")
 	}
-	return append(ways, cluster.Remedy(advice.UnfinishedRestart(out, flags...)))
+	return append(ways, problems.Remedy(cluster.ProblemRollingRestart, advice.UnfinishedRestart(out, flags...)))
 }
 
 // chooseCopyFirst returns advice for a node that has diverged copies, which are copies with changes
@@ -62,8 +62,9 @@ func chooseCopyFirst(s cluster.Status) []cluster.Remedy {
 				return m.Name == c.Node && m.Membership == cluster.Active && !m.DiscardDiverged
 			}
 			if slices.ContainsFunc(s.Members, isUndecided) {
-				return []cluster.Remedy{{Text: fmt.Sprintf("First choose whether to keep the diverged copies on %s, because a rebalance "+
-					"that would overwrite them is refused; explain shows the choices for vb %d of %q", c.Node, c.VB, b.Name)}}
+				text := fmt.Sprintf("First choose whether to keep the diverged copies on %s, because a rebalance "+
+					"that would overwrite them is refused; explain shows the choices for vb %d of %q", c.Node, c.VB, b.Name)
+				return []cluster.Remedy{{Text: text, Kind: cluster.ProblemDiverged, Bucket: b.Name}}
 			}
 		}
 	}

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"strconv"
 	"strings"
+	"time"
 	"unicode"
 )
 
@@ -61,4 +62,25 @@ func Count(n int, noun string) string {
 		return "1 " + noun
 	}
 	return fmt.Sprintf("%d %ss", n, noun)
+}
+
+// Stamp formats a time, or returns - for the zero time. Like the log, it uses this machine's time
+// zone and shows the offset, because the manager may be in another zone.
+func Stamp(t time.Time) string {
+	if t.IsZero() {
+		return "-"
+	}
+	return t.Local().Format("2006-01-02 15:04:05Z07:00")
+}
+
+// shownVBuckets is the maximum number of vbuckets that a sentence lists.
+const shownVBuckets = 8
+
+// FirstOf formats the first few of vbs as a list, with an ellipsis if there are more.
+func FirstOf(vbs []string) string {
+	list := strings.Join(vbs[:min(len(vbs), shownVBuckets)], ", ")
+	if len(vbs) > shownVBuckets {
+		list += ", …"
+	}
+	return list
 }

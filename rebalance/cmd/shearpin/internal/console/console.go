@@ -15,7 +15,6 @@ import (
 	"golang.org/x/term"
 
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/demo"
-	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/trouble"
 	"github.com/shearpin/shearpin/rebalance/internal/util/printable"
 )
 
@@ -190,8 +189,6 @@ func (c *Console) lines(all []string) {
 		c.Step(line)
 	}
 }
-
-func (c *Console) findings(found []trouble.Finding) { c.lines(trouble.Texts(found)) }
 
 func (c *Console) list(lines []string) {
 	for _, line := range lines {

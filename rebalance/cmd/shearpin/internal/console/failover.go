@@ -17,7 +17,7 @@ import (
 func (c *Console) AutoFailover(a rebalance.AutoFailover) {
 	c.Step("automatic failover " + trouble.AutoFailover(a))
 	c.Warn(a.Warning)
-	c.findings(trouble.AutoFailoverActivity(rebalance.Status{AutoFailover: &a}))
+	c.problems(summaryOf(rebalance.Status{AutoFailover: &a}))
 }
 
 // Warn prints each line of text as a warning.
@@ -37,7 +37,7 @@ func (c *Console) Incidents(all []cluster.Incident) {
 	for _, incident := range all {
 		c.Step(trouble.Title(incident) + ":")
 		for _, step := range incident.Steps {
-			c.Step("  " + trouble.Stamp(step.At) + "  " + printable.Line(step.Text))
+			c.Step("  " + printable.Stamp(step.At) + "  " + printable.Line(step.Text))
 		}
 		if incident.ToDo != "" {
 			c.Step("  Left to do: " + incident.ToDo)
@@ -116,7 +116,7 @@ func groupByCause(problems []string, held []rebalance.HeldVBucket) (lines []stri
 		case h.Cause == "" || len(which) == 1:
 			lines = append(lines, problem)
 		case which[0] == fmt.Sprint(h.VB):
-			lines = append(lines, fmt.Sprintf("%d vbuckets are left alone: %s (vb %s)", len(which), h.Cause, trouble.FirstOf(which)))
+			lines = append(lines, fmt.Sprintf("%d vbuckets are left alone: %s (vb %s)", len(which), h.Cause, printable.FirstOf(which)))
 		}
 	}
 	return lines

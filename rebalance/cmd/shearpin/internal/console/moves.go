@@ -9,7 +9,6 @@ import (
 	"github.com/schollz/progressbar/v3"
 
 	"github.com/shearpin/shearpin/rebalance"
-	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/trouble"
 	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 	"github.com/shearpin/shearpin/rebalance/internal/util/printable"
 )
@@ -133,7 +132,7 @@ func describe(p rebalance.Progress) string {
 		fmt.Fprintf(&b, ", %s", p.State)
 	}
 	if s := p.Stuck; s != nil {
-		fmt.Fprintf(&b, ", no progress since %s", trouble.Stamp(s.Since))
+		fmt.Fprintf(&b, ", no progress since %s", printable.Stamp(s.Since))
 		if len(s.Moves) > 0 {
 			fmt.Fprintf(&b, " (vb %d: %s)", s.Moves[0].VB, stepOf(s.Moves[0]))
 		}

@@ -8,11 +8,17 @@ import (
 	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/trouble"
 	"github.com/shearpin/shearpin/rebalance/internal/advice"
+	"github.com/shearpin/shearpin/rebalance/internal/problems"
 	"github.com/shearpin/shearpin/rebalance/internal/util/printable"
 )
 
 // Nodes prints the state of each node, and a line for each problem.
 func (c *Console) Nodes(members []rebalance.Member, statuses []rebalance.NodeStatus) {
+	c.nodeTable(members, statuses)
+	c.problems(problems.OfNodes(statuses).Summary())
+}
+
+func (c *Console) nodeTable(members []rebalance.Member, statuses []rebalance.NodeStatus) {
 	known := map[string]rebalance.NodeStatus{}
 	for _, n := range statuses {
 		known[n.Node] = n
@@ -32,7 +38,7 @@ func (c *Console) Nodes(members []rebalance.Member, statuses []rebalance.NodeSta
 		}
 		row := []string{
 			m.Name, m.Addr, orDash(printable.Line(m.Group)), string(m.Membership), formatState(n),
-			figure(memory(n.Memory)), figure(disk(n.Disk)), orDash(n.Version), trouble.Stamp(n.Since),
+			figure(memory(n.Memory)), figure(disk(n.Disk)), orDash(n.Version), printable.Stamp(n.Since),
 		}
 		if agents {
 			row = append(row, formatAgent(n.Agent))
@@ -40,7 +46,6 @@ func (c *Console) Nodes(members []rebalance.Member, statuses []rebalance.NodeSta
 		rows = append(rows, row)
 	}
 	c.printFittedTable(rows, "ENGINE", "GROUP", "AGENT", "SINCE", "DISK", "ADDRESS", "MEMORY")
-	c.findings(trouble.Nodes(statuses))
 }
 
 // Removed prints the result of a rebalance that was meant to remove the given nodes: for each node,
@@ -56,7 +61,7 @@ func (c *Console) Removed(nodes []string, buckets []rebalance.BucketStatus) {
 		}
 		if len(left) > 0 {
 			c.Step(fmt.Sprintf("%s stays in the cluster: it still holds data for %s. %s",
-				node, strings.Join(left, ", "), remedyText(rebalance.Remedy(advice.NotEmptied(node)))))
+				node, strings.Join(left, ", "), advice.NotEmptied(node)))
 			continue
 		}
 		c.Step(node + ": holds no data any more and has left the cluster. Remove it from the configuration too.")
@@ -66,17 +71,15 @@ func (c *Console) Removed(nodes []string, buckets []rebalance.BucketStatus) {
 // Down prints how nodes that are down affect clients, and advice about these nodes or
 // about missing copies.
 func (c *Console) Down(s rebalance.Status) {
-	outages := trouble.Outage(s)
-	c.findings(outages)
+	outages := summaryOf(s).Only(rebalance.ProblemOutage)
+	c.lines(outages.Texts())
 	for _, remedy := range s.Advice {
-		c.Step(remedyText(remedy))
+		c.Step(remedy.String())
 	}
 	for _, outage := range outages {
 		c.list(outage.Details)
 	}
 }
-
-func remedyText(r rebalance.Remedy) string { return advice.Advice(r).String() }
 
 // formatState returns a node's state in a word or two, such as "up" or "down: refused".
 func formatState(n rebalance.NodeStatus) string {

@@ -8,7 +8,6 @@ import (
 	"strings"
 
 	"github.com/shearpin/shearpin/rebalance"
-	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/trouble"
 	"github.com/shearpin/shearpin/rebalance/internal/util/printable"
 )
 
@@ -94,7 +93,7 @@ func (c *Console) Reports(reports []rebalance.Report) {
 				why = why[1:]
 			}
 			fmt.Fprintf(w, "%s\t%s\t%s\t%d of %d\t%.2f s\t%s\t%s\n",
-				r.ID, trouble.Stamp(r.Ended), r.Outcome, r.Moves, r.MovesPlanned, float64(r.Took),
+				r.ID, printable.Stamp(r.Ended), r.Outcome, r.Moves, r.MovesPlanned, float64(r.Took),
 				orDash(quoteIfNeeded(r.Reason)), orDash(strings.Join(why, ": ")))
 		}
 	})

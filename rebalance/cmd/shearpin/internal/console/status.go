@@ -9,13 +9,12 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"time"
 
 	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/rebalance/client"
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/trouble"
-	"github.com/shearpin/shearpin/rebalance/internal/conditions"
+	"github.com/shearpin/shearpin/rebalance/internal/problems"
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
 	"github.com/shearpin/shearpin/rebalance/internal/util/printable"
 )
@@ -30,7 +29,7 @@ func (c *Console) Status(whole client.Status) {
 	s, managers := whole.Status, whole.Managers
 	c.table(func(w io.Writer) {
 		if s.Maintenance != nil {
-			fmt.Fprintf(w, "Maintenance\t%s\n", trouble.Maintenance(*s.Maintenance))
+			fmt.Fprintf(w, "Maintenance\t%s\n", problems.Maintenance(*s.Maintenance))
 		}
 		if s.AutoFailover != nil {
 			fmt.Fprintf(w, "Auto-failover\t%s\n", trouble.AutoFailover(*s.AutoFailover))
@@ -52,51 +51,35 @@ func (c *Console) Status(whole client.Status) {
 		}
 		if r := s.LastReport; r != nil {
 			fmt.Fprintf(w, "Last rebalance\t%s %s at %s: %d of %d moves\n",
-				r.ID, r.Outcome, trouble.Stamp(r.Ended), r.Moves, r.MovesPlanned)
+				r.ID, r.Outcome, printable.Stamp(r.Ended), r.Moves, r.MovesPlanned)
 			for _, cause := range Because(r.Cause) {
 				fmt.Fprintf(w, "\t%s\n", cause)
 			}
 		}
 	})
-	c.findings(trouble.Retry(s.Retry))
-	c.findings(trouble.ClientProblems(s.ClientProblems))
+	all := trouble.Of(whole).Summary()
+	c.problemsAt(onTop, all)
 	c.Down(s)
-	c.findings(trouble.AutoFailoverActivity(s))
-	c.findings(trouble.Managers(managers))
+	c.problemsAt(aboveNodes, all)
 	for _, a := range trouble.ManagerAdvice(managers, s.Members) {
 		c.Step(a.String())
 	}
-	c.Nodes(s.Members, s.Nodes)
-	c.findings(trouble.Warnings(s.Warnings))
-	c.findings(trouble.Contested(s.Contested))
-	c.findings(trouble.UsersBehind(s.UsersBehind))
-	c.Buckets(s)
-	c.findings(trouble.Restoring(s.Restoring))
-	c.findings(trouble.Backups(s.Buckets, time.Now()))
-	c.findings(trouble.Comparisons(s.Buckets))
-	c.findings(trouble.UnknownBuckets(s))
-	c.findings(trouble.Erasing(s))
-	c.findings(trouble.Saved(s.Saved))
-	c.Deleted(s.Deleted)
+	c.nodeTable(s.Members, s.Nodes)
+	c.problemsAt(belowNodes, all)
+	c.bucketTable(s)
+	c.problemsAt(belowBuckets, all)
+	c.problemsAt(withHistory, all)
 	c.Incidents(s.Incidents[:min(len(s.Incidents), 1)])
 	if more := len(s.Incidents) - 1; more > 0 {
 		c.Step(fmt.Sprintf("the reports list %s", printable.Count(more, "more incident")))
 	}
-	for _, finding := range trouble.Configuration(whole) {
-		c.Step(finding.Text)
-		c.list(finding.Details)
-	}
+	c.problemsAt(atEnd, all)
 }
 
 // Deleted prints how to restore the documents that were deleted when an operator chose one copy of
 // a vbucket over the others with the keep-copy command.
 func (c *Console) Deleted(all []cluster.DeletedDocuments) {
-	for _, finding := range trouble.Deleted(all) {
-		c.Step(finding.Text)
-		for _, command := range finding.Details {
-			c.Step("  " + command)
-		}
-	}
+	c.problems(summaryOf(cluster.Status{Deleted: all}))
 }
 
 func managerRows(w io.Writer, m *client.Managers) {
@@ -122,6 +105,11 @@ func managerRows(w io.Writer, m *client.Managers) {
 
 // Buckets prints the buckets of a status, and their problems.
 func (c *Console) Buckets(s rebalance.Status) {
+	c.bucketTable(s)
+	c.problemsAt(belowBuckets, summaryOf(s))
+}
+
+func (c *Console) bucketTable(s rebalance.Status) {
 	rows := [][]string{
 		{"BUCKET", "VBUCKETS", "REPLICAS", "QUOTA", "WITHOUT ACTIVE", "TOO FEW REPLICAS", "TO MOVE", "ACTIVE+REPLICA BY NODE"},
 	}
@@ -132,7 +120,7 @@ func (c *Console) Buckets(s rebalance.Status) {
 		}
 		rows = append(rows, []string{
 			b.Name, strconv.Itoa(b.VBuckets), strconv.Itoa(b.Replicas), printable.Size(b.QuotaBytes),
-			strconv.Itoa(b.Map.Lost + conditions.Unreachable(s, b)), strconv.Itoa(b.Map.Short), moving, formatCopies(b.Map.Nodes),
+			strconv.Itoa(b.Map.Lost + problems.Unreachable(s, b)), strconv.Itoa(b.Map.Short), moving, formatCopies(b.Map.Nodes),
 		})
 	}
 	const afterQuota = 4
@@ -157,7 +145,6 @@ func (c *Console) Buckets(s rebalance.Status) {
 		}
 		c.Limits(b.Name, b.Limits)
 	}
-	c.findings(trouble.Buckets(s, trouble.Bucket))
 }
 
 // namedNodes is the largest number of nodes for which a bucket's copies are listed node by node.
@@ -222,7 +209,7 @@ func (c *Console) Tree(root client.Process) {
 
 func process(w io.Writer, p client.Process, indent string) {
 	name, last := cmp.Or(p.ID, p.Kind+" "+p.PID), cmp.Or(p.Error, p.LastExit)
-	fmt.Fprintf(w, "%s%s\t%s\t%s\t%d\t%d\t%s\n", indent, name, p.State, trouble.Stamp(p.Since), p.Restarts, p.Mailbox, last)
+	fmt.Fprintf(w, "%s%s\t%s\t%s\t%d\t%d\t%s\n", indent, name, p.State, printable.Stamp(p.Since), p.Restarts, p.Mailbox, last)
 	for _, child := range p.Children {
 		process(w, child, indent+"  ")
 	}
@@ -231,12 +218,10 @@ func process(w io.Writer, p client.Process, indent string) {
 // ManagerBuckets prints the existing buckets, and the configured buckets that do not exist yet.
 func (c *Console) ManagerBuckets(s client.Status) {
 	c.Buckets(s.Status)
-	for _, outage := range trouble.Outage(s.Status) {
+	for _, outage := range summaryOf(s.Status).Only(cluster.ProblemOutage) {
 		c.lines(outage.Details)
 	}
-	for _, b := range s.Configuration.Missing {
-		c.Step(b.String())
-	}
+	c.lines(trouble.MissingBuckets(s))
 }
 
 // Reloaded prints the result of reloading the configuration.
@@ -265,7 +250,7 @@ func (c *Console) Maintenance(m client.Maintenance) {
 		c.Step("no maintenance")
 		return
 	}
-	c.Step("maintenance " + trouble.Maintenance(*m.Maintenance))
+	c.Step("maintenance " + problems.Maintenance(*m.Maintenance))
 }
 
 // Users prints the accounts of applications, and the nodes that lack the latest change.
@@ -275,5 +260,5 @@ func (c *Console) Users(users cluster.Users) {
 		rows = append(rows, []string{u.Name, map[bool]string{false: "1", true: "2"}[u.Rotating], strings.Trim(fmt.Sprint(u.Roles), "[]")})
 	}
 	c.printFittedTable(rows)
-	c.findings(trouble.UsersBehind(users.Behind))
+	c.problems(summaryOf(cluster.Status{UsersBehind: users.Behind}))
 }

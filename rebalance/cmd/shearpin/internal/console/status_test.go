@@ -9,7 +9,7 @@ import (
 
 	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/rebalance/client"
-	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/trouble"
+	"github.com/shearpin/shearpin/rebalance/internal/util/printable"
 )
 
 func printedStatus(s client.Status) string {
@@ -22,7 +22,7 @@ func TestStatusAnnouncesARetryAndHowToCancelIt(t *testing.T) {
 	var s client.Status
 	assert.NotContains(t, printedStatus(s), "retr")
 	s.Retry = &rebalance.PendingRetry{State: rebalance.RetryPending, At: time.Unix(1e9, 0)}
-	assert.Contains(t, printedStatus(s), "will be retried automatically at "+trouble.Stamp(s.Retry.At))
+	assert.Contains(t, printedStatus(s), "will be retried automatically at "+printable.Stamp(s.Retry.At))
 	assert.Contains(t, printedStatus(s), "shearpin retry cancel")
 	s.Retry.State = rebalance.RetryInProgress
 	assert.NotContains(t, printedStatus(s), "will be retried")

@@ -7,9 +7,9 @@ import (
 	"strings"
 
 	"github.com/shearpin/shearpin/rebalance"
-	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/trouble"
 	"github.com/shearpin/shearpin/rebalance/internal/advice"
 	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
+	"github.com/shearpin/shearpin/rebalance/internal/util/printable"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
@@ -31,7 +31,7 @@ func (c *Console) Explanation(e rebalance.Explanation) {
 		}
 		fmt.Fprintf(w, "Serves clients\t%s\n", served)
 		if m := e.Move; m != nil {
-			fmt.Fprintf(w, "Move\tin step %s since %s, last progress at %s\n", m.Step, trouble.Stamp(m.Since), trouble.Stamp(m.Advanced))
+			fmt.Fprintf(w, "Move\tin step %s since %s, last progress at %s\n", m.Step, printable.Stamp(m.Since), printable.Stamp(m.Advanced))
 		}
 	})
 	c.table(func(w io.Writer) {
@@ -44,7 +44,7 @@ func (c *Console) Explanation(e rebalance.Explanation) {
 			if vb.Error != "" {
 				state := "unknown"
 				if !vb.DownSince.IsZero() {
-					state = "down since " + trouble.Stamp(vb.DownSince)
+					state = "down since " + printable.Stamp(vb.DownSince)
 				}
 				fmt.Fprintf(w, "%s\t%s\t%s\t-\t-\t-\t-\t-\n", vb.Node, should, state)
 				continue
@@ -56,7 +56,7 @@ func (c *Console) Explanation(e rebalance.Explanation) {
 	for _, finding := range e.Findings {
 		c.Step("\n" + finding.Text)
 		for _, remedy := range finding.Remedies {
-			c.Step("  " + remedyText(remedy))
+			c.Step("  " + remedy.String())
 		}
 	}
 }
@@ -79,7 +79,7 @@ func stream(s *rebalance.ExplainedStream) string {
 	case s.RetryAt.IsZero():
 		return "not " + s.From
 	}
-	return fmt.Sprintf("not %s, retry at %s", s.From, trouble.Stamp(s.RetryAt))
+	return fmt.Sprintf("not %s, retry at %s", s.From, printable.Stamp(s.RetryAt))
 }
 
 // formatHistory formats the newest branch of a copy's history, as in a failover log.

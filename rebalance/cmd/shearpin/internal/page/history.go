@@ -8,7 +8,7 @@ import (
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/advice"
-	"github.com/shearpin/shearpin/rebalance/internal/conditions"
+	"github.com/shearpin/shearpin/rebalance/internal/problems"
 )
 
 // The graphs show the last historyLength, with one point for each sampleInterval.
@@ -125,7 +125,7 @@ func (h *History) Record(ctx context.Context, status func(context.Context) (clus
 // missing or on nodes that aren't running.
 func shortfall(s cluster.Status) (noActive, missing int) {
 	for _, b := range s.Buckets {
-		noActive += b.Map.Lost + conditions.Unreachable(s, b)
+		noActive += b.Map.Lost + problems.Unreachable(s, b)
 		replicas := 0
 		for _, n := range s.Nodes {
 			if !n.Gone() {

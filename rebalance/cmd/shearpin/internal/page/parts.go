@@ -11,6 +11,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/client"
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/trouble"
+	"github.com/shearpin/shearpin/rebalance/internal/problems"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
@@ -69,7 +70,7 @@ type overview struct {
 }
 
 func overviewOf(s client.Status, broken []cluster.ReplicationRecord) overview {
-	o := overview{s, trouble.Of(s, broken)}
+	o := overview{s, trouble.ReportOf(s, broken)}
 	o.Members = trouble.WorstFirst(s.Members, s.Nodes)
 	o.Unsafe, o.Buckets = nil, slices.Clone(s.Buckets)
 	for i := range o.Buckets {
@@ -85,11 +86,11 @@ func overviewOf(s client.Status, broken []cluster.ReplicationRecord) overview {
 // exemplifyOutage gives an outage that has no example yet the bucket's first offline vbucket.
 func (o *overview) exemplifyOutage(bucket string, chains vbmap.Map) {
 	for i, f := range o.Trouble.Findings {
-		if f.Down == nil || f.Example != nil {
+		if f.Kind != cluster.ProblemOutage || f.Example != nil {
 			continue
 		}
-		if vb := slices.IndexFunc(chains, func(c vbmap.Chain) bool { return slices.Contains(f.Down, c.Active()) }); vb >= 0 {
-			o.Trouble.Findings[i].Example = &trouble.VBucket{Bucket: bucket, VB: uint16(vb)}
+		if vb := slices.IndexFunc(chains, func(c vbmap.Chain) bool { return slices.Contains(f.Nodes, c.Active()) }); vb >= 0 {
+			o.Trouble.Findings[i].Bucket, o.Trouble.Findings[i].Example = bucket, new(uint16(vb))
 		}
 	}
 }
@@ -164,7 +165,7 @@ func gridOf(bucket cluster.BucketStatus, chains vbmap.Map) grid {
 		}
 	}
 	for _, held := range bucket.Held {
-		if !trouble.IsTemporary(held.Kind) {
+		if !problems.IsTemporary(held.Kind) {
 			g.Held = append(g.Held, held.VB)
 		}
 	}

@@ -11,6 +11,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/rebalance/client"
 	"github.com/shearpin/shearpin/rebalance/internal/nodes"
+	"github.com/shearpin/shearpin/rebalance/internal/problems"
 	"github.com/shearpin/shearpin/rebalance/internal/util/timing"
 )
 
@@ -94,9 +95,9 @@ func lockedOut(nodes []rebalance.NodeStatus) bool {
 
 // downNodes names the nodes that have a problem.
 func downNodes(nodes []rebalance.NodeStatus) (missing []string) {
-	for _, n := range nodes {
-		if n.Problem != "" {
-			missing = append(missing, fmt.Sprintf("node %s is %s (%s)", n.Node, n.State, n.Problem))
+	for _, p := range problems.OfNodes(nodes) {
+		if p.Code != "" {
+			missing = append(missing, p.Code)
 		}
 	}
 	return missing

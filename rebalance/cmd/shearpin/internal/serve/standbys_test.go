@@ -78,7 +78,7 @@ func (m *machine) awaitFindings(pattern string) {
 	require.EventuallyWithT(m.deployment.t, func(t *assert.CollectT) {
 		status, err := m.api.Status(m.deployment.t.Context())
 		require.NoError(t, err)
-		assert.Regexp(t, pattern, strings.Join(trouble.Texts(trouble.Managers(status.Managers)), "; "))
+		assert.Regexp(t, pattern, strings.Join(trouble.Managers(status.Managers).Texts(), "; "))
 	}, within, 50*time.Millisecond)
 }
 

@@ -57,7 +57,7 @@ func (m *Manager) watchManagers(etcdStore *etcd.Store) {
 			return
 		}
 		m.managers.Store(&surveyResult{*now, began})
-		problems := trouble.Texts(trouble.Managers(now))
+		problems := trouble.Managers(now).Texts()
 		for _, problem := range problems {
 			if !slices.Contains(logged, problem) {
 				m.log.Warn("managers_have_problem", "problem", problem)

@@ -12,9 +12,3 @@ func TestHandoversUseNoMoreFailoversThanThereAre(t *testing.T) {
 	settings := cluster.AutoFailoverSettings{Mode: cluster.AutoFailoverOn, MaxNodes: 1}
 	assert.Contains(t, AutoFailover(cluster.AutoFailover{AutoFailoverSettings: settings, Count: 2}), "1 of 1 used")
 }
-
-func TestTheReturnOfALeavingNodeIsNoAddBack(t *testing.T) {
-	for _, isRunning := range []bool{false, true} {
-		assert.Contains(t, addBack(cluster.Return{Node: "n1", Planned: true, Leaving: true, Running: isRunning}).Text, "is being removed")
-	}
-}

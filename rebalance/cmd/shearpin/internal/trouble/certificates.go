@@ -6,12 +6,13 @@ import (
 
 	"github.com/shearpin/shearpin/rebalance/client"
 	"github.com/shearpin/shearpin/rebalance/internal/advice"
+	"github.com/shearpin/shearpin/rebalance/internal/problems"
 )
 
 // certificates warns of the managers' certificates that have expired, or soon will. Several
 // settings and machines may use the same certificate, but it is only mentioned once. A certificate
-// that [Warnings] already mentions for a node is left out.
-func certificates(s client.Status, now time.Time) (found []Finding) {
+// that a node's warning already mentions is left out.
+func certificates(s client.Status, now time.Time) (found problems.List) {
 	config := s.Configuration
 	// Mention each certificate only once. firstKey maps a certificate's fingerprint to the first
 	// configuration key that uses it. A certificate that a node's warning already mentions maps to
@@ -40,7 +41,7 @@ func certificates(s client.Status, now time.Time) (found []Finding) {
 		if names := managers[fact]; len(names) > 0 {
 			where += " of " + advice.And(slices.Sorted(slices.Values(names)))
 		}
-		found = append(found, findingf(Warning, "%s: %s", where, fact))
+		found = append(found, problems.Warning(OfConfiguration, "%s: %s", where, fact))
 	}
 	return found
 }

@@ -19,6 +19,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/console"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/trouble"
 	"github.com/shearpin/shearpin/rebalance/internal/conditions"
+	"github.com/shearpin/shearpin/rebalance/internal/util/printable"
 )
 
 // Each case has the JSON of a status, as far as it differs from that of a healthy cluster. n0=n1 is
@@ -29,7 +30,7 @@ func TestEachStatusHasItsFindingsAndAdvice(t *testing.T) {
 		"nodes": [{"node": "n0", "state": "up"}, {"node": "n1", "state": "up"}],
 		"buckets": [{"name": "orders", "checked": "2020-01-01T00:00:00Z",
 			"map": {"nodes": {"n0": {"active": 2, "replica": 2}, "n1": {"active": 2, "replica": 2}}}}]}`
-	never := trouble.Stamp(time.Unix(0, 0))
+	never := printable.Stamp(time.Unix(0, 0))
 	datadriven.RunTest(t, "testdata/statuses", func(t *testing.T, d *datadriven.TestData) string {
 		var status client.Status
 		require.NoError(t, json.Unmarshal([]byte(healthy), &status))
@@ -44,11 +45,11 @@ func TestEachStatusHasItsFindingsAndAdvice(t *testing.T) {
 				Status: dcp.ReplicationStatus{Producer: link.Key, State: "down", LastError: errors.New("refused")},
 			})
 		}
-		report := trouble.Of(status, broken)
+		report := trouble.ReportOf(status, broken)
 		for _, f := range report.Findings {
 			fmt.Fprintf(&b, "%s: %s\n", f.Level, strings.Join(append(append([]string{f.Text}, f.Cause...), f.Details...), "\n  "))
 			if f.Example != nil {
-				fmt.Fprintf(&b, "  explain vb %d\n", f.Example.VB)
+				fmt.Fprintf(&b, "  explain vb %d\n", *f.Example)
 			}
 		}
 		for _, a := range report.Advice {

@@ -15,9 +15,9 @@ export function showTrouble({ trouble: { findings, advice }, members, buckets, s
     state !== "idle" && [", ", h("a", { href: "#rebalance" }, state, progress && ` at ${Math.floor(100 * progress.fraction)} %`)]);
   show($("findings"),
     advice.length > 0 && h("div.advice", h("h3", "What to do"), remedies(advice)),
-    findings.length > 0 && h("ul.findings", findings.map(({ level, text, cause, details = [], example }) =>
+    findings.length > 0 && h("ul.findings", findings.map(({ level, text, cause, details = [], bucket, example }) =>
       h(`li.finding.${level}`, h("b", words[level]), h("div",
-        h("p", text, example && [" ", h("a", { href: "#vbuckets", "data-bucket": example.bucket, "data-vb": example.vb }, `Explain vb ${example.vb}`)]),
+        h("p", text, example !== undefined && [" ", h("a", { href: "#vbuckets", "data-bucket": bucket, "data-vb": example }, `Explain vb ${example}`)]),
         causes(cause), details.map((line) => h("p.muted", line)))))));
   return headline;
 }

@@ -1,4 +1,4 @@
-package trouble
+package problems
 
 import (
 	"strings"
@@ -10,7 +10,7 @@ import (
 )
 
 func TestAVBucketWithSeveralBadCopiesGetsOneCommand(t *testing.T) {
-	for kind, found := range map[string][]Finding{
+	for kind, found := range map[string]List{
 		"unreadable": unreadableCopies("orders", []cluster.UnreadableCopy{{VB: 1, Node: "a"}, {VB: 1, Node: "b"}, {VB: 2, Node: "c"}}),
 		"differing": differingCopies("orders", []cluster.DifferingCopies{
 			{VB: 1, Nodes: []string{"d", "a"}, Outside: "d"},

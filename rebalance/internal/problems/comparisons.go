@@ -1,4 +1,4 @@
-package trouble
+package problems
 
 import (
 	"fmt"
@@ -10,28 +10,28 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/util/printable"
 )
 
-// Comparisons names the copies that differ or are unreadable, and says when each bucket's copies
+// ofComparisons names the copies that differ or are unreadable, and says when each bucket's copies
 // were last compared.
-func Comparisons(buckets []cluster.BucketStatus) (found []Finding) {
+func ofComparisons(buckets []cluster.BucketStatus) (all List) {
 	for _, b := range buckets {
 		c := b.Comparison
 		if c == nil {
 			continue
 		}
-		found = slices.Concat(found, unreadableCopies(b.Name, c.Unreadable), differingCopies(b.Name, c.Differences))
-		f := findingf(Note, "%s: the last complete comparison of its copies ended at %s", b.Name, Stamp(c.Completed))
+		all = slices.Concat(all, unreadableCopies(b.Name, c.Unreadable), differingCopies(b.Name, c.Differences))
+		p := Note(cluster.ProblemComparison, "%s: the last complete comparison of its copies ended at %s", b.Name, printable.Stamp(c.Completed))
 		if c.Completed.IsZero() {
-			f = findingf(Note, "%s: its copies have not all been compared yet", b.Name)
+			p = Note(cluster.ProblemComparison, "%s: its copies have not all been compared yet", b.Name)
 		}
 		if c.Overdue {
-			f = findingf(Warning, "%s; a comparison is overdue", f.Text)
+			p = Warning(cluster.ProblemComparison, "%s; a comparison is overdue", p.Text)
 			if c.Problem != "" {
-				f.Text += ": " + printable.Line(c.Problem)
+				p.Text += ": " + printable.Line(c.Problem)
 			}
 		}
-		found = append(found, f)
+		all = append(all, p.in(b.Name))
 	}
-	return found
+	return all
 }
 
 // cure is the key by which differing or unreadable copies are grouped: a single recommended command
@@ -53,6 +53,7 @@ type cure struct {
 type copyGroup struct {
 	cure
 	vbs   []uint16
+	nodes []string
 	names []string
 }
 
@@ -62,17 +63,18 @@ func addCopy(groups []copyGroup, c cure, vb uint16, nodes ...string) []copyGroup
 		i, groups = len(groups), append(groups, copyGroup{cure: c})
 	}
 	groups[i].vbs = slices.Compact(append(groups[i].vbs, vb))
+	groups[i].nodes = lists.Union(groups[i].nodes, nodes)
 	groups[i].names = append(groups[i].names, fmt.Sprintf("vb %d on %s", vb, advice.And(nodes)))
 	return groups
 }
 
-func differingCopies(bucket string, all []cluster.DifferingCopies) (found []Finding) {
+func differingCopies(bucket string, copies []cluster.DifferingCopies) (all List) {
 	holders := map[uint16][]string{}
-	for _, d := range all {
+	for _, d := range copies {
 		holders[d.VB] = lists.Union(holders[d.VB], d.Nodes)
 	}
 	var groups []copyGroup
-	for _, d := range all {
+	for _, d := range copies {
 		c := cure{keep: d.Keep, outside: d.Outside}
 		if d.Outside != "" {
 			c.holders = advice.And(holders[d.VB])
@@ -87,25 +89,30 @@ func differingCopies(bucket string, all []cluster.DifferingCopies) (found []Find
 			next = advice.GiveUpCopy(bucket, g.outside, lists.Ranges(g.vbs))
 		case g.keep == "":
 			next = advice.ShowDifferences(bucket, lists.Ranges(g.vbs))
-		case slices.ContainsFunc(all, wasChosen): // by a keep-copy that was interrupted
+		case slices.ContainsFunc(copies, wasChosen): // by a keep-copy that was interrupted
 			next.Text = "Rebuild the other copies from " + g.keep
 		}
 		if g.keep != "" || g.outside != "" {
 			next = advice.AfterVerifying(bucket, lists.Ranges(g.vbs), next)
 		}
-		found = append(found, findingf(Warning, "%s: the copies of %s have different documents (%s). %v",
-			bucket, printable.Count(len(g.vbs), "vbucket"), FirstOf(g.names), next))
+		p := Warning(cluster.ProblemDiffering, "%s: the copies of %s have different documents (%s)",
+			bucket, printable.Count(len(g.vbs), "vbucket"), printable.FirstOf(g.names)).in(bucket)
+		p.VBuckets = len(g.vbs)
+		all = append(all, p.advising(next).preventing("").because("%s has copies that differ", bucket))
 	}
-	return found
+	return all
 }
 
-func unreadableCopies(bucket string, all []cluster.UnreadableCopy) (found []Finding) {
+func unreadableCopies(bucket string, copies []cluster.UnreadableCopy) (all List) {
+	var nodes []string
 	holders := map[uint16][]string{}
-	for _, u := range all {
-		holders[u.VB] = append(holders[u.VB], u.Node)
+	for _, u := range copies {
+		nodes, holders[u.VB] = append(nodes, u.Node), append(holders[u.VB], u.Node)
 	}
+	whole := ofVBuckets(cluster.LevelCritical, cluster.ProblemUnreadable, bucket, len(holders), "with a copy that can't be read from disk")
+	whole = whole.on(nodes...).preventing(cluster.Healthy)
 	var groups []copyGroup
-	for _, u := range all {
+	for _, u := range copies {
 		c := cure{keep: u.Keep, outside: u.Outside}
 		if u.Keep == "" {
 			c.holders = advice.And(holders[u.VB])
@@ -118,8 +125,10 @@ func unreadableCopies(bucket string, all []cluster.UnreadableCopy) (found []Find
 			next = advice.GiveUpCopy(bucket, g.outside, lists.Ranges(g.vbs))
 		}
 		next = advice.AfterVerifying(bucket, lists.Ranges(g.vbs), next)
-		found = append(found, findingf(Critical, "%s: documents of %s can't be read from disk (%s). %v",
-			bucket, printable.Count(len(g.vbs), "vbucket"), FirstOf(g.names), next))
+		p := Critical(cluster.ProblemUnreadable, "%s: documents of %s can't be read from disk (%s)",
+			bucket, printable.Count(len(g.vbs), "vbucket"), printable.FirstOf(g.names)).in(bucket).on(g.nodes...)
+		p.VBuckets = len(g.vbs)
+		all = append(all, p.advising(next).partOf(whole))
 	}
-	return found
+	return all
 }
