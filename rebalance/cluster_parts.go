@@ -408,7 +408,7 @@ func (c *Cluster) newInspector(snapshot *orchestrator.Snapshot) *inspect.Inspect
 		Workers: n.Workers, Guard: n.Guard, Health: c.health, Engines: n.Guard.SendFor(nodes.Look),
 		Identity:     func() ClusterIdentity { return n.Engines.Identity.Load().ClusterIdentity },
 		NodeStatuses: n.NodeStatuses, Erasures: n.Eraser.Left, UnknownBuckets: n.Unknown.List,
-		UsersBehind: c.users.Behind, AgentAnswers: c.router.Remote.Answers,
+		UsersBehind: c.users.Behind, AgentAnswers: c.router.Remote.Answers, Fenced: c.router.Remote.Fenced,
 		Differences: n.Reported.Differences, ClientCheck: c.clientCheck.Report, Findings: c.buckets.Findings,
 		Orchestrator: c.control, AutoFailover: c.autoFailover, Snapshot: snapshot.View, Contested: c.janitor.Standalone.Contested,
 		LimitsOf: c.bucketAdmin.LimitsOf, Safety: c.janitor.Repairer.Safety, FailoverLosses: c.control.Failovers.KnownLosses,

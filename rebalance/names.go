@@ -694,6 +694,7 @@ const (
 	FoundLost              = cluster.FoundLost
 	FoundMoving            = cluster.FoundMoving
 	FoundNoStream          = cluster.FoundNoStream
+	FoundNodeProblem       = cluster.FoundNodeProblem
 	FoundShort             = cluster.FoundShort
 	FoundSilent            = cluster.FoundSilent
 	FoundState             = cluster.FoundState
@@ -767,6 +768,7 @@ const (
 	ProblemDiverged        = cluster.ProblemDiverged
 	ProblemErasing         = cluster.ProblemErasing
 	ProblemFailedOver      = cluster.ProblemFailedOver
+	ProblemFenced          = cluster.ProblemFenced
 	ProblemFull            = cluster.ProblemFull
 	ProblemHeldVBuckets    = cluster.ProblemHeldVBuckets
 	ProblemHold            = cluster.ProblemHold

@@ -151,6 +151,8 @@ const (
 const (
 	// ProblemOutage means that nodes with copies aren't running. It sums up what that costs.
 	ProblemOutage ProblemKind = "outage"
+	// ProblemFenced stands for an entry of [BucketStatus].Fenced.
+	ProblemFenced ProblemKind = "fenced"
 	// ProblemSlow means that a node is up, but is [NodeSlow].
 	ProblemSlow ProblemKind = "slow"
 	// ProblemWarning stands for an entry of [Status].Warnings.

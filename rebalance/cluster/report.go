@@ -92,6 +92,9 @@ type Report struct {
 	NodesAdded   []string    `json:"nodes_added"`
 	NodesRemoved []string    `json:"nodes_removed"`
 	Nodes        ReportNodes `json:"nodes_info"`
+	// Remove and OnlyBuckets are the fields Remove and Buckets of the rebalance's [Request].
+	Remove      []string `json:"remove,omitempty"`
+	OnlyBuckets []string `json:"only_buckets,omitempty"`
 	// Buckets lists the buckets that the rebalance reached, in order.
 	Buckets []BucketReport `json:"buckets"`
 	// RetryOf is set if this rebalance is an automatic retry, or continues an interrupted one. It

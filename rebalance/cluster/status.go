@@ -162,6 +162,10 @@ type BucketStatus struct {
 	// of memory on them. A node isn't listed if it also has a problem other than memory, such as a
 	// full disk.
 	OutOfMemory []string `json:"out_of_memory,omitempty"`
+	// Fenced lists the nodes whose agents have stopped their actives of this bucket while they were
+	// cut off, and haven't lifted that fence yet. A node is only listed once its agent is connected
+	// again.
+	Fenced []string `json:"fenced,omitempty"`
 	// Held are the vbuckets that the janitor left unchanged because it could not repair them
 	// safely, sorted.
 	Held []HeldVBucket `json:"held,omitempty"`

@@ -42,6 +42,9 @@ type faultyCluster struct {
 	tls *tls.Config
 	// clocks says, by node, how far an engine's clock is ahead.
 	clocks sync.Map
+	// agents has the processes that [faultyCluster.startAgents] has started, in the order of the
+	// nodes.
+	agents []*service
 
 	documents documents
 }
@@ -112,7 +115,9 @@ func (c *faultyCluster) startAgents(keys ...string) {
 		text := fmt.Sprintf("node: %s\nengine: %q\nlisten: %q\nstate: %s.state\n", name, node.Addr(), endpoint, name)
 		text += strings.Join(keys, "\n")
 		require.NoError(c.t, os.WriteFile(filepath.Join(c.dir, name+".yaml"), []byte(text), 0o600))
-		new(service).start(c.t, c.dir, filepath.Join(c.dir, name+".log"), "agent", "--config", name+".yaml")
+		agent := new(service)
+		agent.start(c.t, c.dir, filepath.Join(c.dir, name+".log"), "agent", "--config", name+".yaml")
+		c.agents = append(c.agents, agent)
 		c.awaitOutput("shearpin nodes edit "+name+" --agent "+endpoint, "its agent at")
 	}
 	c.healthy()

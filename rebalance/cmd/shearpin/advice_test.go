@@ -34,6 +34,9 @@ import (
 // Each story causes a problem, follows the advice as printed, and requires that no data is lost
 // without a warning.
 var stories = map[string]func(t *testing.T){
+	"an agent hangs":                                     agentHangs,
+	"a removal is stopped":                               removalIsStopped,
+	"a machine is being retired":                         machineIsBeingRetired,
 	"the replicas need a larger quota":                   replicasNeedALargerQuota,
 	"the default collection outlives the bucket's limit": defaultCollectionOutlivesTheBucketsLimit,
 	"a node is down": func(t *testing.T) {

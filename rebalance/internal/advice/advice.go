@@ -56,6 +56,13 @@ func Silent(nodes []string) Advice {
 	return Advice{Text: "Start " + And(nodes) + ", or fix the connection"}
 }
 
+// AgentDown is for a node whose engine works, but whose agent has ended or hangs. A failover would
+// be refused, because that engine still serves clients.
+func AgentDown(node string) Advice {
+	return Advice{Text: "Restart the agent of " + node + "; for a cluster that init made, with `systemctl restart shearpin-agent` " +
+		"on its machine. If it still doesn't answer, check the manager's connection to it"}
+}
+
 // Lagging is for replicas that stay behind their actives, although both nodes are up.
 func Lagging(replica, active string) Advice {
 	return Advice{
@@ -381,6 +388,11 @@ func StoppedFailover(nodes []string) Advice {
 	return Advice{text, command("failover --graceful", nodes...)}
 }
 
+// UnfinishedFailover is for a graceful failover that has ended early.
+func UnfinishedFailover(nodes []string) Advice {
+	return Advice{"Continue the graceful failover of " + And(nodes) + ", or cancel it with a rebalance", StoppedFailover(nodes).Command}
+}
+
 // NotEmptied is for a node that should be empty but isn't, after a rebalance of some buckets only.
 func NotEmptied(node string) Advice {
 	return Advice{"To move that data too", With(command("rebalance"), Flag("--remove", node))}
@@ -579,6 +591,13 @@ func ManagerDown(host string) Advice {
 			". If they exit again, their journal says why. For a cluster that init made, enter this there",
 		"systemctl start shearpin-etcd shearpin",
 	}
+}
+
+// MachineLeaving replaces [ManagerDown] and [MachineLost] for a machine that is being retired or
+// replaced, and whose services may therefore have been stopped on purpose.
+func MachineLeaving(host string) Advice {
+	return Advice{Text: "If " + cmp.Or(host, "the missing manager's machine") + " is being retired or replaced, leave its services stopped. " +
+		"Finish the retirement: wait for that command, or repeat it if it was interrupted"}
 }
 
 // MachineLost is for a machine whose manager or member of etcd is gone. node is its name, empty if

@@ -204,6 +204,18 @@ func adviceForStalledTakeover(moves []cluster.MoveStatus, now time.Time) []clust
 	return nil
 }
 
+// adviceForLag returns what to do about replicas that don't keep up with their actives. The
+// replicas' agent forwards their changes, so it is the first suspect.
+func adviceForLag(s cluster.Status, replica, active string) []cluster.Remedy {
+	switch {
+	case lacksAgent(s.Nodes, active):
+		return nil
+	case slices.ContainsFunc(s.Nodes, func(n cluster.NodeStatus) bool { return n.Node == replica && problems.NeedsAgentRestarted(s, n) }):
+		return []cluster.Remedy{problems.RestartAgent(replica)}
+	}
+	return problems.Remedies(cluster.ProblemOutOfSync, advice.Lagging(replica, active))
+}
+
 // lacksAgent reports whether a node's agent is disconnected, or the node's name can't be resolved.
 // Either is a more likely cause of a missed poll than a slow link is.
 func lacksAgent(statuses []cluster.NodeStatus, node string) bool {

@@ -72,6 +72,8 @@ type Parts struct {
 	// the agent of other. It helps to detect mixed-up addresses.
 	AgentAnswers func(other, node string) bool
 	UsersBehind  func() map[string]string
+	// Fenced lists, by bucket, the nodes whose agents report a fence.
+	Fenced func() map[string][]string
 	// Differences lists the engines whose settings for a bucket differ from those in the store.
 	Differences func(config cluster.BucketConfig, servers []string) []cluster.HealthProblem
 	// Erasures are the flushes and deletions that some nodes have yet to carry out.

@@ -12,7 +12,6 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/nodes"
 	"github.com/shearpin/shearpin/rebalance/internal/orchestrator"
 	"github.com/shearpin/shearpin/rebalance/internal/planner"
-	"github.com/shearpin/shearpin/rebalance/internal/problems"
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
 	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 	"github.com/shearpin/shearpin/rebalance/store"
@@ -162,6 +161,7 @@ func (in *Inspector) ReadStatus(ctx context.Context, withForecast bool) (cluster
 	}
 	status.ClientProblems, status.Warnings = in.clientProblems(docs), append(status.Warnings, in.connectionWarnings(status.Members)...)
 	status.Advice = slices.Concat(adviceForStalledDisks(status, docs), status.Advice, adviceForClients(status.ClientProblems))
+	fenced := in.Fenced()
 	in.Forecaster.Keep(docs)
 	planning, cancel := context.WithTimeout(ctx, planner.ForecastTimeout)
 	defer cancel()
@@ -189,9 +189,10 @@ func (in *Inspector) ReadStatus(ctx context.Context, withForecast bool) (cluster
 		bucket.Map.NotDurable = condition.NotDurable
 		bucket.Map.Dead = condition.Dead
 		bucket.Map.AwaitingDisk = condition.AwaitingDisk
+		bucket.Fenced = slices.Sorted(slices.Values(fenced[doc.Name]))
 		for _, stream := range condition.Lagging {
-			if len(status.Advice) == 0 && !lacksAgent(status.Nodes, stream.Producer) {
-				status.Advice = problems.Remedies(cluster.ProblemOutOfSync, advice.Lagging(stream.Consumer, stream.Producer))
+			if len(status.Advice) == 0 {
+				status.Advice = adviceForLag(status, stream.Consumer, stream.Producer)
 			}
 		}
 		if bucket.Comparison, err = in.Comparison(ctx, doc); err != nil {

@@ -1,7 +1,6 @@
 package inspect
 
 import (
-	"fmt"
 	"slices"
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
@@ -19,11 +18,7 @@ func allowForUnfinishedWork(s cluster.Status) []cluster.Remedy {
 	if !slices.ContainsFunc(ways, does(cluster.ActionRebalance, cluster.ActionRebuild, cluster.ActionRemove, cluster.ActionRecreate)) {
 		return ways
 	}
-	ways = append(chooseCopyFirst(s), ways...)
-	if last := s.LastReport; last != nil && last.LoadError != "" {
-		ways = append(problems.Remedies(cluster.ProblemUnfinished, advice.FixEngineFirst(last.LoadError)), ways...)
-	}
-	return ways
+	return append(problems.BeforeRebalance(s), ways...)
 }
 
 // allowForRestart adds the advice on how to finish a rolling restart, if one is unfinished. If the
@@ -50,23 +45,4 @@ func allowForRestart(s cluster.Status) []cluster.Remedy {
 		flags = append(flags, "--in-place")
 	}
 	return append(ways, problems.Remedy(cluster.ProblemRollingRestart, advice.UnfinishedRestart(out, flags...)))
-}
-
-// chooseCopyFirst returns advice for a node that has diverged copies, which are copies with changes
-// that their actives lack. A rebalance refuses to overwrite them, so the operator must first decide
-// whether to keep them. It returns nil if no such decision is pending.
-func chooseCopyFirst(s cluster.Status) []cluster.Remedy {
-	for _, b := range s.Buckets {
-		for _, c := range b.KeptChanges {
-			isUndecided := func(m cluster.Member) bool {
-				return m.Name == c.Node && m.Membership == cluster.Active && !m.DiscardDiverged
-			}
-			if slices.ContainsFunc(s.Members, isUndecided) {
-				text := fmt.Sprintf("First choose whether to keep the diverged copies on %s, because a rebalance "+
-					"that would overwrite them is refused; explain shows the choices for vb %d of %q", c.Node, c.VB, b.Name)
-				return []cluster.Remedy{{Text: text, Kind: cluster.ProblemDiverged, Bucket: b.Name}}
-			}
-		}
-	}
-	return nil
 }

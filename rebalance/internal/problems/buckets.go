@@ -16,8 +16,8 @@ import (
 // nodes of the outage.
 func ofBuckets(s cluster.Status, down []string) (all List) {
 	for _, b := range s.Buckets {
-		all = slices.Concat(all, ofActives(s, b, down), ofShortChains(s, b), ofRepairs(b, down), ofReplicas(b, down), ofHeld(b, down),
-			ofKept(b), ofLosses(b))
+		all = slices.Concat(all, ofActives(s, b, down), ofFences(b), ofShortChains(s, b), ofRepairs(b, down), ofReplicas(b, down),
+			ofHeld(b, down), ofKept(b), ofLosses(b))
 	}
 	return all
 }
@@ -50,12 +50,23 @@ func ofActives(s cluster.Status, b cluster.BucketStatus, down []string) (all Lis
 		all = append(all, withoutActive(lost, "without an active").partOf(whole))
 	}
 	if offline > 0 {
-		p := withoutActive(offline, "with an active that serves no clients").partOf(whole).quietly()
-		p.IsDueToOutage = len(down) > 0
+		p := withoutActive(offline, "with an active that serves no clients").partOf(whole)
+		p.IsDueToOutage, p.IsQuiet = len(down) > 0, len(down) > 0 // the outage counts them
 		all = append(all, p)
 	}
 	if b.Hold == "" && b.Checked.IsZero() {
 		all = append(all, Note(cluster.ProblemUnchecked, "%s has not been checked yet", b.Name).in(b.Name).preventing(cluster.Healthy).quietly())
+	}
+	return all
+}
+
+// ofFences returns the nodes that are fenced, although the map gives them actives.
+func ofFences(b cluster.BucketStatus) (all List) {
+	for _, node := range b.Fenced {
+		if b.Map.Nodes[node].Active > 0 {
+			all = append(all, Critical(cluster.ProblemFenced, "%s: %s is fenced: its agent has stopped its actives while it was cut off. "+
+				"The manager lifts the fence once the other nodes have shown that none has taken over", b.Name, node).in(b.Name).on(node))
+		}
 	}
 	return all
 }

@@ -34,11 +34,31 @@ func ofNodes(s cluster.Status, down []string) (all List) {
 			case n.State == cluster.NodeDown, n.Problem == cluster.NodeFull, n.Problem == cluster.NodeNotPersisting:
 				p.Level = cluster.LevelCritical
 			}
+			if p.Kind == cluster.ProblemAgent && !isGivenUp && NeedsAgentRestarted(s, n) {
+				p.Remedies = []cluster.Remedy{RestartAgent(n.Node)}
+			}
 			p.IsDueToOutage = slices.Contains(down, n.Node)
 			all = append(all, p)
 		}
 	}
 	return all
+}
+
+// NeedsAgentRestarted reports whether only the agent of a node has stopped answering, and may be
+// restarted. It mustn't while an engine's certificate is bad, because its replications could not
+// reconnect.
+func NeedsAgentRestarted(s cluster.Status, n cluster.NodeStatus) bool {
+	isSilent := n.State == cluster.NodeUp && n.Agent != nil && n.Agent.State == cluster.AgentConnecting && n.Agent.Reason != ""
+	return isSilent && !slices.ContainsFunc(s.ClientProblems, func(p cluster.HealthProblem) bool {
+		return p.Kind == cluster.ProblemCertificate && !p.IsManagement
+	})
+}
+
+// RestartAgent is the remedy for a node for which [NeedsAgentRestarted] holds.
+func RestartAgent(node string) cluster.Remedy {
+	remedy := Remedy(cluster.ProblemAgent, advice.AgentDown(node))
+	remedy.Node = node
+	return remedy
 }
 
 // kindsOfNodes has the kinds of those problems that are told apart while a node is up.

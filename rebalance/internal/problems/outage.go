@@ -22,7 +22,27 @@ func ofOutage(s cluster.Status, down []string, buckets List) List {
 	p := Critical(cluster.ProblemOutage, "With %s down, clients cannot use %s, and rebalances fail.",
 		advice.And(down), printable.Count(actives, "vbucket")).on(down...)
 	p.VBuckets, p.Details = actives, costs(s, buckets.Where(func(p Problem) bool { return p.IsDueToOutage && !p.IsQuiet }))
+	if silent := mayBeFenced(s, down); silent != nil {
+		p.Details = append(p.Details, "a node that still runs, but is cut off from most others, is fenced by its agent: "+
+			"if that is so for "+advice.And(silent)+", repair the network")
+	}
 	return List{p}
+}
+
+// mayBeFenced returns those nodes of the outage that may only be cut off, and whose agents would
+// fence them then. The manager can't know whether they have.
+func mayBeFenced(s cluster.Status, down []string) (names []string) {
+	auto := s.AutoFailover
+	if auto == nil || auto.Mode != cluster.AutoFailoverOn || s.Maintenance != nil || len(s.Members) < 3 {
+		return nil
+	}
+	for _, n := range s.Nodes {
+		isSilent := n.Problem != cluster.NodeRefused && n.Agent != nil && n.Agent.State == cluster.AgentConnecting
+		if isSilent && slices.Contains(down, n.Node) && (auto.Unfenced == nil || !slices.Contains(*auto.Unfenced, n.Node)) {
+			names = append(names, n.Node)
+		}
+	}
+	return names
 }
 
 // goneWithCopies returns the nodes that aren't running, but are still in a map. They may include a

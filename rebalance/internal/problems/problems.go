@@ -53,7 +53,7 @@ func Of(s cluster.Status, now time.Time) List {
 	nodes, buckets := ofNodes(s, down), ofBuckets(s, down)
 	ofCluster := slices.Concat(ofOutage(s, down, buckets), ofClients(s), ofFailedOver(s), ofAutoFailover(s), nodes,
 		ofWarnings(s), ofContested(s), ofUsers(s))
-	all := slices.Concat(ofCluster, ofRebalance(s, ofCluster), buckets, ofMoves(s), ofMaintenance(s),
+	all := slices.Concat(ofCluster, ofRebalance(s, slices.Concat(ofCluster, buckets)), buckets, ofMoves(s), ofMaintenance(s),
 		ofRestoring(s.Restoring), ofBackups(s.Buckets, now), ofComparisons(s.Buckets), ofUnknownBuckets(s), ofErasing(s),
 		ofSaved(s.Saved), ofDeleted(s.Deleted))
 	return all.withRemedies(s.Advice)

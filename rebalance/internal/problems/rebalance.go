@@ -1,11 +1,13 @@
 package problems
 
 import (
+	"fmt"
 	"slices"
 	"strings"
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/advice"
+	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 	"github.com/shearpin/shearpin/rebalance/internal/util/printable"
 )
 
@@ -22,13 +24,23 @@ func ofRebalance(s cluster.Status, others List) (all List) {
 		all = append(all, p)
 	}
 	if s.State == cluster.Idle {
-		isCritical := func(p Problem) bool { return p.Level == cluster.LevelCritical && p.Kind != cluster.ProblemAutoFailover }
-		mayAdvise := len(s.Advice) == 0 && s.Retry == nil && !rebalancePending(s) && !slices.ContainsFunc(others, isCritical)
+		mayAdvise := len(s.Advice) == 0 && s.Retry == nil && !rebalancePending(s) && !slices.ContainsFunc(others, precedesRebalance)
 		all = append(all, ofUndoneMoves(s, mayAdvise)...)
 	} else {
 		all = append(all, Note(cluster.ProblemBusy, "the manager is %s", s.State).preventing(cluster.Balanced).quietly())
 	}
 	return append(all, ofRetry(s.Retry)...)
+}
+
+// precedesRebalance reports whether a problem has to be solved before a rebalance can work.
+func precedesRebalance(p Problem) bool {
+	switch p.Kind {
+	case cluster.ProblemAutoFailover, cluster.ProblemNotDurable, cluster.ProblemLoss:
+		return false
+	case cluster.ProblemAgent, cluster.ProblemHeldVBuckets:
+		return p.Prevents != ""
+	}
+	return p.Level == cluster.LevelCritical
 }
 
 // ofUndoneMoves says what an idle manager has left to move.
@@ -47,7 +59,7 @@ func ofUndoneMoves(s cluster.Status, mayAdvise bool) List {
 			p.Level = cluster.LevelNote
 		}
 		if mayAdvise {
-			p.Remedies = toFinish(last, leaving)
+			p.Remedies = toFinish(s, leaving)
 		}
 		return List{p}
 	case leaving != nil:
@@ -55,7 +67,7 @@ func ofUndoneMoves(s cluster.Status, mayAdvise bool) List {
 			"the last rebalance moved vbuckets off %s; a rebalance that includes all nodes would move them back", advice.And(leaving))}
 	case moving > 0 && mayAdvise:
 		p := Note(cluster.ProblemUnbalanced, "the cluster is not balanced: a rebalance would move %s", printable.Count(moving, "vbucket"))
-		p.Remedies = ToBalance()
+		p.Remedies = append(BeforeRebalance(s), ToBalance()...)
 		return List{p}
 	}
 	return nil
@@ -66,6 +78,33 @@ func ToBalance() []cluster.Remedy {
 	ways := Remedies(cluster.ProblemUnbalanced, advice.NotBalanced()...)
 	ways[len(ways)-1].Action = cluster.ActionRebalance
 	return ways
+}
+
+// BeforeRebalance returns what has to be done first, or the next rebalance would fail.
+func BeforeRebalance(s cluster.Status) (ways []cluster.Remedy) {
+	if last := s.LastReport; last != nil && last.LoadError != "" {
+		ways = Remedies(cluster.ProblemUnfinished, advice.FixEngineFirst(last.LoadError))
+	}
+	return append(ways, chooseCopyFirst(s)...)
+}
+
+// chooseCopyFirst returns advice for a node that has diverged copies, which are copies with changes
+// that their actives lack. A rebalance refuses to overwrite them, so the operator must first decide
+// whether to keep them. It returns nil if no such decision is pending.
+func chooseCopyFirst(s cluster.Status) []cluster.Remedy {
+	for _, b := range s.Buckets {
+		for _, c := range b.KeptChanges {
+			isUndecided := func(m cluster.Member) bool {
+				return m.Name == c.Node && m.Membership == cluster.Active && !m.DiscardDiverged
+			}
+			if slices.ContainsFunc(s.Members, isUndecided) {
+				text := fmt.Sprintf("First choose whether to keep the diverged copies on %s, because a rebalance "+
+					"that would overwrite them is refused; explain shows the choices for vb %d of %q", c.Node, c.VB, b.Name)
+				return []cluster.Remedy{{Text: text, Kind: cluster.ProblemDiverged, Bucket: b.Name}}
+			}
+		}
+	}
+	return nil
 }
 
 // leavingNodes returns the active members that the last rebalance was to empty. The recommended
@@ -83,16 +122,27 @@ func leavingNodes(s cluster.Status) (leaving []string) {
 	return leaving
 }
 
-// toFinish returns the remedies for a rebalance that has ended early.
-func toFinish(last *cluster.Report, leaving []string) (ways []cluster.Remedy) {
+// toFinish returns the remedies for the last rebalance, which has ended early.
+func toFinish(s cluster.Status, leaving []string) []cluster.Remedy {
 	const kind = cluster.ProblemUnfinished
-	if last.LoadError != "" {
-		ways = Remedies(kind, advice.FixEngineFirst(last.LoadError))
+	last, ways := s.LastReport, BeforeRebalance(s)
+	buckets := lists.Keep(last.OnlyBuckets, func(name string) bool {
+		return slices.ContainsFunc(s.Buckets, func(b cluster.BucketStatus) bool { return b.Name == name })
+	})
+	keep := lists.Keep(last.Nodes.Keep, func(name string) bool {
+		return slices.ContainsFunc(s.Members, func(m cluster.Member) bool { return m.Name == name && m.Membership == cluster.Active })
+	})
+	switch {
+	case leaving == nil:
+		return append(ways, Doing(cluster.ActionRebalance, kind, advice.Unfinished()))
+	case last.Type == cluster.GracefulFailoverType:
+		return append(ways, Remedy(kind, advice.UnfinishedFailover(leaving)))
+	case len(keep) == 0, len(buckets) == 0 && len(last.OnlyBuckets) > 0: // the same command would be refused
+		return nil
+	case len(lists.Exclude(leaving, last.Remove...)) == 0:
+		keep = nil // so that the command has --remove
 	}
-	if leaving != nil {
-		return append(ways, cluster.Remedy{Kind: kind, Text: "To empty " + advice.And(leaving) + ", enter the same command again"})
-	}
-	return append(ways, Doing(cluster.ActionRebalance, kind, advice.Unfinished()))
+	return append(ways, Doing(cluster.ActionRemove, kind, advice.Leaving(leaving, keep, buckets)))
 }
 
 // ofRetry announces the retry of a failed rebalance.

@@ -52,7 +52,7 @@ func (l List) withRemedies(ways []cluster.Remedy) List {
 			l = append(l, Note(way.Kind, "%s", way.Text).in(way.Bucket).quietly())
 		}
 		for i, p := range l {
-			if p.isCuredBy(way) {
+			if p.isCuredBy(way) && !slices.Contains(p.Remedies, way) {
 				l[i].Remedies = append(p.Remedies, way)
 			}
 		}

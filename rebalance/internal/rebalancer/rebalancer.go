@@ -504,6 +504,7 @@ func (p *Parts) recordStart(ctx context.Context, report cluster.Report, order Or
 		kept = lists.Exclude(servers, order.Graceful...)
 	}
 	report.Nodes.Failed = settings.NamesOf(p.Members.FailedOver())
+	report.Remove, report.OnlyBuckets = slices.Clone(order.Remove), slices.Clone(order.Buckets)
 	progress.DescribeNodes(&report, servers, kept)
 	if order.Kind == GracefulFailover {
 		report.Type = cluster.GracefulFailoverType

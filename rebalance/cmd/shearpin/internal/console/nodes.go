@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/trouble"
@@ -71,9 +72,10 @@ func (c *Console) Removed(nodes []string, buckets []rebalance.BucketStatus) {
 // Down prints how nodes that are down affect clients, and advice about these nodes or
 // about missing copies.
 func (c *Console) Down(s rebalance.Status) {
-	outages := summaryOf(s).Only(rebalance.ProblemOutage)
+	all := problems.Of(s, time.Now())
+	outages := all.Only(rebalance.ProblemOutage)
 	c.lines(outages.Texts())
-	for _, remedy := range s.Advice {
+	for _, remedy := range all.Only(rebalance.ProblemAgent).Advice(s.Advice) {
 		c.Step(remedy.String())
 	}
 	for _, outage := range outages {

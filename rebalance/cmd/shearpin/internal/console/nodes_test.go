@@ -55,6 +55,7 @@ b       64        0         256 MiB  0               0                 ?
 b: 10 vbuckets are held (waiting): no answer from n2 (vb 0, 1, 2, 3, 4, 5, 6, 7, …)
 b: vb 17 is held (lost): vb 17 has no copy
 no backup has been made yet
+Not settled: see above; n3 is failed over; b has not been checked yet; b: the moves are still being calculated
 `, out.String())
 }
 
@@ -176,7 +177,7 @@ BUCKET`)
 }
 
 func TestTheStatusOfALargeClusterFitsATerminal(t *testing.T) {
-	var s rebalance.Status
+	s := rebalance.Status{State: rebalance.Idle}
 	copies := map[string]rebalance.CopyCount{}
 	for i := range 40 {
 		name := fmt.Sprint("kv", i)
@@ -191,14 +192,14 @@ func TestTheStatusOfALargeClusterFitsATerminal(t *testing.T) {
 	s.Nodes[33].State, s.Nodes[33].Problem, s.Nodes[33].Reason = rebalance.NodeDown, rebalance.NodeRefused, "nothing listens"
 	for i := range 20 {
 		s.Buckets = append(s.Buckets, rebalance.BucketStatus{
-			Name: fmt.Sprint("b", i), Map: rebalance.MapSummary{Nodes: copies, NotDurable: 26},
+			Name: fmt.Sprint("b", i), Checked: time.Now(), Map: rebalance.MapSummary{Nodes: copies, NotDurable: 26},
 		})
 	}
 	var out strings.Builder
 	New(&out, true).Status(client.Status{Status: s})
 	assert.Regexp(t, `(?s)With kv33.*  520 vbuckets cannot accept durable writes.*\nNODE[^\n]*\nkv33 [^\n]*was 1(.0)? GiB`, out.String())
 	lines := strings.Split(out.String(), "\n")
-	assert.Less(t, len(lines), 40+20+10+1)
+	assert.Less(t, len(lines), 40+20+11+1)
 	for _, line := range lines {
 		assert.LessOrEqual(t, len([]rune(line)), defaultColumns, line)
 	}

@@ -1,11 +1,17 @@
 package console
 
 import (
+	"fmt"
+	"slices"
+	"strings"
 	"time"
 
+	"github.com/shearpin/shearpin/rebalance/client"
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/trouble"
+	"github.com/shearpin/shearpin/rebalance/internal/conditions"
 	"github.com/shearpin/shearpin/rebalance/internal/problems"
+	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 )
 
 // place is a part of the printed status.
@@ -64,5 +70,35 @@ func (c *Console) problems(all problems.List) {
 	for _, p := range all {
 		c.Step(p.Text)
 		c.list(p.Details)
+	}
+}
+
+// shownReasons limits how many reasons [Console.unsettled] spells out.
+const shownReasons = 3
+
+// unsettled says why "wait --settled" would go on waiting, and how to move the vbuckets that remain
+// to be moved. It only spells out the reasons that no line above has given.
+func (c *Console) unsettled(s client.Status) {
+	all := trouble.Of(s)
+	var unsaid []string
+	for _, p := range all {
+		if p.Prevents != "" && !p.IsDueToOutage && (p.IsQuiet || placeOf(p) == elsewhere) {
+			unsaid = lists.Union(unsaid, []string{p.Unmet.Reason})
+		}
+	}
+	reasons := slices.Clone(unsaid[:min(len(unsaid), shownReasons)])
+	if more := len(unsaid) - len(reasons); more > 0 {
+		reasons = append(reasons, fmt.Sprintf("and %d more", more))
+	}
+	if len(trouble.Unsettled(s, conditions.Stop{})) > len(unsaid) {
+		reasons = slices.Insert(reasons, 0, "see above")
+	}
+	if len(reasons) > 0 {
+		c.Step("Not settled: " + strings.Join(reasons, "; "))
+	}
+	for _, remedy := range all.Only(cluster.ProblemPaused, cluster.ProblemUnfinished, cluster.ProblemUnbalanced).Advice(nil) {
+		if !slices.Contains(s.Advice, remedy) {
+			c.Step(remedy.String())
+		}
 	}
 }

@@ -61,7 +61,7 @@ func (c *Console) Status(whole client.Status) {
 	c.problemsAt(onTop, all)
 	c.Down(s)
 	c.problemsAt(aboveNodes, all)
-	for _, a := range trouble.ManagerAdvice(managers, s.Members) {
+	for _, a := range trouble.ManagerAdvice(whole) {
 		c.Step(a.String())
 	}
 	c.nodeTable(s.Members, s.Nodes)
@@ -74,6 +74,7 @@ func (c *Console) Status(whole client.Status) {
 		c.Step(fmt.Sprintf("the reports list %s", printable.Count(more, "more incident")))
 	}
 	c.problemsAt(atEnd, all)
+	c.unsettled(whole)
 }
 
 // Deleted prints how to restore the documents that were deleted when an operator chose one copy of

@@ -101,8 +101,9 @@ func ManagerFailures(m *client.Managers) (found problems.List) {
 }
 
 // ManagerAdvice returns advice for a cluster in which managers or etcd members are down, or etcd
-// has only two members. The list of members is used to find the node name of each affected machine.
-func ManagerAdvice(m *client.Managers, members []cluster.Member) (all []advice.Advice) {
+// has only two members.
+func ManagerAdvice(s client.Status) (all []advice.Advice) {
+	m := s.Managers
 	if m == nil {
 		return nil
 	}
@@ -117,11 +118,15 @@ func ManagerAdvice(m *client.Managers, members []cluster.Member) (all []advice.A
 	}
 	var hosts []string
 	for _, at := range down {
-		if host := hostOf(at); !slices.Contains(hosts, host) {
-			hosts = append(hosts, host)
-			node := nodeOn(host, members)
+		host := hostOf(at)
+		switch node := nodeOn(host, s.Members); {
+		case slices.Contains(hosts, host):
+		case node == "" && s.Replacement.Unfinished: // a machine's node leaves before its manager does
+			all = append(all, advice.MachineLeaving(host))
+		default:
 			all = append(all, advice.ManagerDown(host), advice.MachineLost(node))
 		}
+		hosts = append(hosts, host)
 	}
 	if len(all) == 0 && EtcdSize(m) == 2 {
 		all = append(all, advice.TooFewManagers())

@@ -33,7 +33,7 @@ func ReportOf(s client.Status, broken []cluster.ReplicationRecord) Report {
 	slices.SortStableFunc(shown, func(a, b problems.Problem) int {
 		return slices.Index(mostUrgentFirst, a.Level) - slices.Index(mostUrgentFirst, b.Level)
 	})
-	return Report{shown.Public(), append(all.Advice(s.Advice), problems.Remedies(OfManagers, ManagerAdvice(s.Managers, s.Members)...)...)}
+	return Report{shown.Public(), append(all.Advice(s.Advice), problems.Remedies(OfManagers, ManagerAdvice(s)...)...)}
 }
 
 // shownReplications limits how many broken replications are reported individually. There can be
