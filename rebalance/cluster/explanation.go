@@ -132,6 +132,8 @@ const (
 	FoundLost FindingCode = "lost"
 	// FoundSilent means that a node that should have a copy does not report the copy's state.
 	FoundSilent FindingCode = "no_answer"
+	// FoundNodeProblem means that the active's node has a [Problem] that turns clients away.
+	FoundNodeProblem FindingCode = "node_problem"
 	// FoundState means that a copy is not in the state that the map requires.
 	FoundState FindingCode = "wrong_state"
 	// FoundNoStream means that a replica gets no changes.

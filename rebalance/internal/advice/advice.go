@@ -78,12 +78,6 @@ func StalledTakeover(from, to string) Advice {
 		"If the takeover times out, the rebalance fails and the janitor repairs the vbucket", from, to)}
 }
 
-// NoAnswer advises failing over nodes that don't respond. It is offered after [Silent], which
-// advises bringing them back, if other nodes have copies that can take over.
-func NoAnswer(nodes []string) Advice {
-	return Advice{"Or, if that takes too long, fail over to other copies", failover(nodes)}
-}
-
 func failover(nodes []string) string { return command("failover", nodes...) }
 
 // Automatic failover.

@@ -54,10 +54,11 @@ func (in *Inspector) Explain(ctx context.Context, bucket string, vb uint16) (*cl
 	if err != nil {
 		return nil, err
 	}
-	facts.unsafe = func(nodes []string) bool {
-		unsafe, err := in.FailoverLosses(ctx, docs, nodes)
-		return err != nil || unsafe != nil
+	status, err := in.ReadStatus(ctx, false)
+	if err != nil {
+		return nil, err
 	}
+	facts.problems = problems.Of(status, time.Now())
 	if reports, err := in.Orchestrator.Reports(ctx); err == nil { // including reports from before the manager started
 		facts.manager.Reports = reports
 	}
@@ -75,7 +76,30 @@ func (in *Inspector) Explain(ctx context.Context, bucket string, vb uint16) (*cl
 	for i, finding := range explanation.Findings {
 		explanation.Findings[i].Remedies = plans.reconcile(finding.Remedies)
 	}
+	deferTo(explanation, facts.problems.Advice(status.Advice))
+	dropRepeated(explanation)
 	return explanation, nil
+}
+
+// clusterWide lists the kinds of problem whose remedies act on whole nodes, or on all vbuckets.
+var clusterWide = []cluster.ProblemKind{
+	cluster.ProblemOutage, cluster.ProblemAgent, cluster.ProblemFailedOver, cluster.ProblemNoActive, cluster.ProblemTooFewReplicas,
+	cluster.ProblemUnfinished, cluster.ProblemUnbalanced, cluster.ProblemRollingRestart,
+}
+
+// deferTo replaces an explanation's cluster-wide remedies with the advice of the status, if that
+// has any such remedy. One vbucket doesn't show what has to be done first, or what would be
+// refused.
+func deferTo(e *cluster.Explanation, ofStatus []cluster.Remedy) {
+	isClusterWide := func(r cluster.Remedy) bool { return slices.Contains(clusterWide, r.Kind) }
+	if !slices.ContainsFunc(ofStatus, isClusterWide) {
+		return
+	}
+	for i, finding := range e.Findings {
+		if slices.ContainsFunc(finding.Remedies, isClusterWide) {
+			e.Findings[i].Remedies = slices.Clone(ofStatus)
+		}
+	}
 }
 
 // ask fetches the state of a node's copy of a vbucket, and of the DCP stream that feeds the copy.
@@ -145,8 +169,8 @@ type vbucketFacts struct {
 	copies []cluster.ExplainedCopy
 	// failedOver names the members that are failed over, and active names all other members.
 	active, failedOver []string
-	// unsafe reports whether failing over the given nodes would lose data in any bucket.
-	unsafe func(nodes []string) bool
+	// problems are those of the whole cluster.
+	problems problems.List
 	// hold is why the manager refuses to change the whole bucket.
 	hold    error
 	manager orchestrator.View
@@ -186,11 +210,11 @@ func (f *vbucketFacts) explain() *cluster.Explanation {
 		}
 	}
 	for _, find := range []func(*cluster.Explanation) []cluster.Finding{
-		f.explainHeld, f.explainSilent, f.explainStates, f.explainStreams, f.explainDiverged, f.explainMissingReplicas, f.explainMoves,
+		f.explainHeld, f.explainSilent, f.explainActiveNode, f.explainStates, f.explainStreams, f.explainDiverged,
+		f.explainMissingReplicas, f.explainMoves,
 	} {
 		e.Findings = append(e.Findings, find(e)...)
 	}
-	dropRepeated(e)
 	return e
 }
 
@@ -266,11 +290,11 @@ func (f *vbucketFacts) releaseAdvice(why error) []cluster.Remedy {
 	)
 	switch {
 	case errors.As(why, &waiting):
-		return f.startOrFailOver(waiting.Nodes)
+		return reach(waiting.Nodes)
 	case errors.As(why, &history):
-		return f.startOrFailOver(history.Nodes)
+		return reach(history.Nodes)
 	case errors.As(why, &unknown):
-		return f.startOrFailOver(unknown.Nodes)
+		return reach(unknown.Nodes)
 	case errors.As(why, &conflict):
 		ways := make([]advice.Advice, len(conflict.Copies))
 		for i, kept := range conflict.Copies {
@@ -309,13 +333,9 @@ func (f *vbucketFacts) fullestFirst(nodes []string) []cluster.ExplainedCopy {
 	return copies
 }
 
-func (f *vbucketFacts) startOrFailOver(nodes []string) []cluster.Remedy {
-	ways := problems.Remedies(cluster.ProblemOutage, advice.Silent(nodes))
-	nodes = lists.Exclude(nodes, lists.Exclude(f.failedOver, f.doc.Map.Nodes()...)...)
-	if len(nodes) > 0 && !f.unsafe(nodes) {
-		ways = append(ways, problems.Remedy(cluster.ProblemOutage, advice.NoAnswer(nodes)))
-	}
-	return ways
+// reach is the remedy for nodes that don't answer, until the status knows whether they are down.
+func reach(nodes []string) []cluster.Remedy {
+	return problems.Remedies(cluster.ProblemOutage, advice.Silent(nodes))
 }
 
 // explainSilent finds nodes that should have a copy, but did not report it.
@@ -342,8 +362,20 @@ func (f *vbucketFacts) explainSilent(e *cluster.Explanation) (found []cluster.Fi
 		default:
 			finding.Text += " No other copy answers: without this node, the vbucket's documents are lost."
 		}
-		finding.Remedies = f.startOrFailOver(silent)
+		finding.Remedies = reach(silent)
 		found = append(found, finding)
+	}
+	return found
+}
+
+// explainActiveNode returns the problems with which the active's node turns clients away, although
+// it answers the manager.
+func (f *vbucketFacts) explainActiveNode(e *cluster.Explanation) (found []cluster.Finding) {
+	for _, p := range f.problems {
+		turnsAway := (p.IsOfClients && !p.IsManagement) || p.Kind == cluster.ProblemFull || (p.Kind == cluster.ProblemFenced && p.Bucket == e.Bucket)
+		if turnsAway && slices.Contains(p.Nodes, e.Chain.Active()) {
+			found = append(found, cluster.Finding{Code: cluster.FoundNodeProblem, Text: p.Text + ".", Remedies: p.Remedies})
+		}
 	}
 	return found
 }
@@ -451,13 +483,12 @@ func (f *vbucketFacts) explainMoves(e *cluster.Explanation) []cluster.Finding {
 		return []cluster.Finding{f.explainUnmoved(e)}
 	}
 	next := problems.ToBalance()
-	finding := cluster.Finding{
-		Code: cluster.FoundInPlace,
-		Text: "The vbucket is where it should be: no rebalance is running, and none has left its move unfinished.",
+	finding := cluster.Finding{Code: cluster.FoundInPlace, Text: "No rebalance is running, and none has left its move unfinished."}
+	if e.Served && len(e.Findings) == 0 {
+		finding.Text = "The vbucket is where it should be: no rebalance is running, and none has left its move unfinished."
 	}
 	if done := f.manager.Reports; len(done) > 0 && done[0].Outcome != cluster.Complete && done[0].Outcome != cluster.Partial {
-		finding.Text = fmt.Sprintf("The vbucket is where the map says. But rebalance %s ended as %s, and the next one may move it.",
-			done[0].ID, done[0].Outcome)
+		finding.Text = fmt.Sprintf("Rebalance %s ended as %s, and the next one may move the vbucket.", done[0].ID, done[0].Outcome)
 		finding.Remedies = next
 	}
 	if joined := lists.Exclude(f.active, f.doc.Servers...); len(joined) > 0 {

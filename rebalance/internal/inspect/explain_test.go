@@ -2,12 +2,15 @@ package inspect
 
 import (
 	"testing"
+	"time"
 
 	"github.com/cockroachdb/datadriven"
 	"github.com/stretchr/testify/assert"
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/advice"
 	"github.com/shearpin/shearpin/rebalance/internal/orchestrator"
+	"github.com/shearpin/shearpin/rebalance/internal/problems"
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
@@ -25,7 +28,6 @@ func factsOf() *vbucketFacts {
 		},
 		active: []string{"n0", "n 1"}, manager: orchestrator.View{State: cluster.Idle, Repairs: map[string]orchestrator.Repair{}},
 	}
-	f.unsafe = func(nodes []string) bool { return withoutCopies([]store.BucketDoc{f.doc}, nodes) != nil }
 	return f
 }
 
@@ -57,7 +59,7 @@ func TestExplainFindsEachProblemOfAVBucketAndItsRemedy(t *testing.T) {
 		},
 		"the active's node is down": {
 			setup: func(f *vbucketFacts) { f.copies[0] = cluster.ExplainedCopy{Node: "n0", Error: "refused"} },
-			found: map[cluster.FindingCode][]string{cluster.FoundSilent: {"shearpin failover n0"}, cluster.FoundInPlace: nil}, lost: true,
+			found: map[cluster.FindingCode][]string{cluster.FoundSilent: nil, cluster.FoundInPlace: nil}, lost: true,
 		},
 		"the node with the only copy is down": {
 			setup: func(f *vbucketFacts) {
@@ -72,7 +74,7 @@ func TestExplainFindsEachProblemOfAVBucketAndItsRemedy(t *testing.T) {
 				f.heldFor(&cluster.WaitingForNodes{VB: 1, Nodes: []string{"n 1"}})
 			},
 			found: map[cluster.FindingCode][]string{
-				cluster.FoundHeld: {"shearpin failover 'n 1'"}, cluster.FoundSilent: nil, cluster.FoundInPlace: nil,
+				cluster.FoundHeld: nil, cluster.FoundSilent: nil, cluster.FoundInPlace: nil,
 			},
 		},
 		"a conflict": {
@@ -102,6 +104,15 @@ func TestExplainFindsEachProblemOfAVBucketAndItsRemedy(t *testing.T) {
 		"a copy is not what it should be": {
 			setup: func(f *vbucketFacts) { f.copies[0].State = "dead" },
 			found: map[cluster.FindingCode][]string{cluster.FoundState: {"shearpin janitor"}, cluster.FoundInPlace: nil}, lost: true,
+		},
+		"its node is fenced": {
+			setup: func(f *vbucketFacts) {
+				b := cluster.BucketStatus{Name: "my orders", Fenced: []string{"n0"}, Map: summarise(f.doc)}
+				f.copies[0].State, f.problems = "dead", problems.Of(cluster.Status{Buckets: []cluster.BucketStatus{b}}, time.Time{})
+			},
+			found: map[cluster.FindingCode][]string{
+				cluster.FoundNodeProblem: nil, cluster.FoundState: {"shearpin janitor"}, cluster.FoundInPlace: nil,
+			}, lost: true,
 		},
 		"nothing happens by itself": {
 			setup: func(f *vbucketFacts) { f.copies[0].State, f.maintenance = "dead", true },
@@ -172,6 +183,7 @@ func TestExplainFindsEachProblemOfAVBucketAndItsRemedy(t *testing.T) {
 			f := factsOf()
 			c.setup(f)
 			e := f.explain()
+			dropRepeated(e)
 			found := map[cluster.FindingCode][]string{}
 			for _, one := range e.Findings {
 				assert.NotEmpty(t, one.Text)
@@ -197,4 +209,17 @@ func TestOnlyACopyThatAnswersIsBehind(t *testing.T) {
 	assert.EqualValues(t, 3, f.explain().Copies[1].Behind)
 	f.copies[1] = cluster.ExplainedCopy{Node: "n 1", Error: "refused"}
 	assert.Zero(t, f.explain().Copies[1].Behind)
+}
+
+// The vbucket alone would call for giving its data up, although a node has brought that data back.
+func TestAnExplanationGivesTheRemediesOfTheStatus(t *testing.T) {
+	f := factsOf()
+	f.doc.Map[1], f.copies = vbmap.Chain{"", ""}, nil
+	e := f.explain()
+	deferTo(e, problems.Remedies(cluster.ProblemConnection, advice.NoClientConnections([]string{"n0"})))
+	assert.Equal(t, recoverLost(nil), e.Findings[0].Remedies, "that advice has nothing to do with the vbucket")
+
+	ofStatus := problems.Remedies(cluster.ProblemNoActive, advice.LostReturned())
+	deferTo(e, ofStatus)
+	assert.Equal(t, ofStatus, e.Findings[0].Remedies)
 }
