@@ -211,8 +211,11 @@ func TestThePageShowsABrokenReplication(t *testing.T) {
 func TestPageReportsUnreachableManager(t *testing.T) {
 	m := newTestManager(t, "shop")
 	p := m.page(adminToken)
+	p.explain(0)
+	p.shows("#explanation", "Clients can use")
 	require.NoError(t, m.manager.Process.Signal(syscall.SIGSTOP))
 	p.shows("#connection", "The manager does not answer", "The data shown is from")
+	p.shows("#explanation", "the manager has not answered within 7 s")
 	assert.Equal(t, "No connection · Shearpin", value[string](p, "document.title"))
 	require.NoError(t, m.manager.Process.Signal(syscall.SIGCONT))
 	p.shows("#connection", "(hidden)")

@@ -88,7 +88,48 @@ func TestCrashSaysWhatBecameOfTheConnectionAndTheRebalance(t *testing.T) {
 	require.Equal(t, cluster.Complete, m.finish(again.ID).Outcome)
 
 	p := open(t, "http://"+m.addr+"/#token="+readerToken) // only now that all is well again
-	p.shows("#crashes", "The connection was restarted at", "The crash aborted rebalance "+failed.ID)
+	p.shows("#crashes", "The connection was restarted at", "and connected at", "The crash aborted rebalance "+failed.ID)
+}
+
+func TestThePageAgreesWithTheStatusAboutADeadNode(t *testing.T) {
+	m := newTestManager(t, "shop")
+	p := m.page(adminToken)
+	vb := m.vbucketWith("n1", 0)
+	require.NoError(t, m.nodes[1].Close())
+	p.shows("#findings", "With n1 down, clients cannot use 43 vbuckets")
+	p.shows("#bucket-facts", "43 without an active")
+	p.holds(painted(0, "broken") + "&& !" + painted(0, "replica")) // the dead node is in the first row
+	p.shows("#crashes", "but has not connected")
+	assert.NotContains(t, value[string](p, `document.querySelector("#crashes").textContent`), "and connected at")
+
+	p.explain(vb)
+	p.shows("#explanation", "Clients cannot use", m.status().Advice[0].Text)
+	assert.NotContains(t, value[string](p, `document.querySelector("#explanation").textContent`), "where it should be")
+
+	p.do(chromedp.Click(chromedp.CSS(".advice [data-copy]")))
+	const label = `document.querySelector(".advice [data-copy]").textContent`
+	p.holds(`["Copied", "Selected"].includes(` + label + `)`) // a browser may refuse the clipboard
+	p.holds(label + ` === "Copy"`)
+}
+
+func TestStoppingARebalanceThatWasReplacedSaysSo(t *testing.T) {
+	m := newTestManager(t, "shop")
+	p := m.page(adminToken)
+	first := m.grow(slowly, "")
+	p.shows("#stop", "Stop")
+	p.tabTo("#stop")
+	p.press(kb.Enter)
+	p.shows("#confirm", "Stop the rebalance?")
+
+	_, err := m.api.Stop(t.Context(), first)
+	require.NoError(t, err)
+	second, err := m.api.WithReason("once more").Rebalance(t.Context(), client.RebalanceRequest{})
+	require.NoError(t, err)
+	p.shows("#progress", "once more")
+	p.tabTo("#reason")
+	p.press(kb.Enter)
+	p.shows("#steered", "Nothing was stopped", "had already ended")
+	assert.Equal(t, second.ID, m.status().Run)
 }
 
 func TestReportHasTheReasonForAStop(t *testing.T) {

@@ -20,8 +20,10 @@ type crash struct {
 	Consumer string    `json:"consumer"`
 	Cause    []string  `json:"cause"`
 	Flight   []string  `json:"flight"`
-	// Restarted is when the connections were started again, and zero until then.
+	// Restarted is when the connections were started again, and Connected when they had reached both
+	// engines. Each is zero until then.
 	Restarted time.Time `json:"restarted,omitzero"`
+	Connected time.Time `json:"connected,omitzero"`
 	// Aborted is the ID of the rebalance that has failed because of the crash, if any.
 	Aborted string `json:"aborted,omitempty"`
 }
@@ -32,6 +34,7 @@ type heardCrash struct {
 	// heard is when the event arrived. Unlike At, it is always by the manager's clock.
 	heard     time.Time
 	restarted time.Time
+	connected time.Time
 	aborted   string
 }
 
@@ -71,6 +74,12 @@ func (r *Recent) RecordReplication(event dcp.Event) {
 				c.restarted = e.At
 			}
 		}
+	case dcp.ReplicationUp:
+		for _, c := range r.crashes {
+			if c.Link == e.Link && c.connected.IsZero() {
+				c.connected = e.At
+			}
+		}
 	}
 }
 
@@ -96,7 +105,7 @@ func (r *Recent) lastCrashes() []crash {
 	for _, e := range slices.Backward(r.crashes) {
 		c := crash{
 			At: e.At, Bucket: e.Bucket, Producer: e.Producer, Consumer: e.Consumer, Cause: cluster.Causes(e.Reason), Flight: []string{},
-			Restarted: e.restarted, Aborted: e.aborted,
+			Restarted: e.restarted, Connected: e.connected, Aborted: e.aborted,
 		}
 		if recorded, ok := errors.AsType[*dcp.CrashError](e.Reason); ok {
 			for _, event := range recorded.Flight {

@@ -54,7 +54,7 @@ func (l *Live) postStatus(ctx context.Context, b *board, log *notableEvents, bro
 	for _, bucket := range status.Buckets {
 		if chains, err := l.source.Map(ctx, bucket.Name); err == nil { // otherwise the bucket has just been deleted
 			buckets[bucket.Name] = true
-			b.post(slot{"map", bucket.Name}, gridOf(bucket, chains))
+			b.post(slot{"map", bucket.Name}, gridOf(status.Status, bucket, chains))
 			shown.exemplifyOutage(bucket.Name, chains)
 		}
 	}
@@ -141,10 +141,12 @@ type grid struct {
 	Copies []int `json:"copies"`
 	// Held are the vbuckets that the janitor leaves to an operator.
 	Held []uint16 `json:"held"`
+	// NoActive counts the vbuckets without an active that serves clients.
+	NoActive int `json:"no_active,omitempty"`
 }
 
-func gridOf(bucket cluster.BucketStatus, chains vbmap.Map) grid {
-	g := grid{Bucket: bucket.Name, Nodes: []string{}, Width: 1, Held: []uint16{}}
+func gridOf(s cluster.Status, bucket cluster.BucketStatus, chains vbmap.Map) grid {
+	g := grid{Bucket: bucket.Name, Nodes: []string{}, Width: 1, Held: []uint16{}, NoActive: bucket.Map.Lost + problems.Unreachable(s, bucket)}
 	for _, chain := range chains {
 		g.Width = max(g.Width, len(chain))
 	}

@@ -30,10 +30,20 @@ async function send(method, path, signal) {
   throw new Refusal(body?.error ?? { text: `HTTP status ${answer.status}` });
 }
 
-export const request = async (method, path) => (await send(method, path, AbortSignal.timeout(requestLimit))).json();
+// ask returns the manager's answer. The browser's own errors, such as "signal timed out", don't say who has failed to answer.
+async function ask(method, path, limit, ...stops) {
+  try {
+    return await (await send(method, path, AbortSignal.any([...stops, AbortSignal.timeout(limit)]))).json();
+  } catch (error) {
+    if (error instanceof Refusal) throw error;
+    throw new Error(error.name === "TimeoutError" ? `the manager has not answered within ${limit / 1000} s` : "the manager does not answer");
+  }
+}
+
+export const request = (method, path) => ask(method, path, requestLimit);
 
 // read asks for something that the manager answers quickly, and gives up when stop is aborted.
-export const read = async (path, stop) => (await send("GET", path, AbortSignal.any([stop, AbortSignal.timeout(silenceLimit)]))).json();
+export const read = (path, stop) => ask("GET", path, silenceLimit, stop);
 
 export const pause = (ms) => new Promise((resolve) => setTimeout(resolve, ms));
 

@@ -70,8 +70,27 @@ export const name = (text) => h("bdi", text || "–");
 export const causes = (layers) =>
   layers?.length > 0 && h("ol.causes", layers.map((layer, i) => h("li", i > 0 && h("span.muted", "because "), layer)));
 
+// confirmations has the label of each command's button for a moment after a click, so that no update undoes it.
+const confirmations = new Map();
+const confirmationTime = 3000;
+const copyLabel = (command) => confirmations.get(command) ?? "Copy";
+
+// copy copies the command beside a button. Without TLS there is no clipboard, and selecting the command has to do.
+export async function copy(button) {
+  const code = button.previousElementSibling;
+  const command = code.textContent;
+  getSelection().selectAllChildren(code);
+  const isCopied = await navigator.clipboard?.writeText(command).then(() => true, () => false);
+  confirmations.set(command, isCopied ? "Copied" : "Selected");
+  show(button, copyLabel(command));
+  setTimeout(() => {
+    confirmations.delete(command);
+    show(button, copyLabel(code.textContent));
+  }, confirmationTime);
+}
+
 export const remedies = (all) =>
   all?.length > 0 &&
   h("ul.remedies", all.map(({ text, command }) =>
     h("li", h("p", text, command ? ":" : "."),
-      command && h("div.command", h("code", command), h("button", { "data-copy": "", "aria-label": `Copy ${command}` }, "Copy")))));
+      command && h("div.command", h("code", command), h("button", { "data-copy": "", "aria-label": `Copy ${command}`, "aria-live": "polite" }, copyLabel(command))))));

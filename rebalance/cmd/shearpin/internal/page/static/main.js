@@ -1,7 +1,7 @@
 // Keeps the page connected, and hands each event to the sections that show it.
 
 import { Refusal, answers, linkTo, listen, pause, token } from "./api.js";
-import { $, h, name, show } from "./dom.js";
+import { $, copy, h, name, show } from "./dom.js";
 import { time } from "./format.js";
 import { showEvents } from "./events.js";
 import { showBucketList, showManagers, showNodes, showTrouble } from "./health.js";
@@ -116,12 +116,6 @@ function takeToken() {
   following = given.has("follow");
   history.replaceState(null, "", location.pathname);
   return true;
-}
-
-async function copy(button) {
-  const command = button.previousElementSibling;
-  getSelection().selectAllChildren(command); // without TLS there is no clipboard, and this has to do
-  await navigator.clipboard?.writeText(command.textContent).catch(() => {});
 }
 
 $("sign-in").addEventListener("submit", (event) => {

@@ -17,11 +17,16 @@ export function showCrashes(latest) {
     crashes.length ? h("ul.crashes", crashes.map(crash)) : h("p.muted", "No connection has crashed since this manager started."));
 }
 
-function crash({ at, bucket, producer, consumer, cause, flight, restarted, aborted }, i) {
+function fate(restarted, connected) {
+  if (!restarted) return "The connection has not been restarted.";
+  return `The connection was restarted at ${time(restarted)}, ${connected ? `and connected at ${time(connected)}` : "but has not connected"}.`;
+}
+
+function crash({ at, bucket, producer, consumer, cause, flight, restarted, connected, aborted }, i) {
   const key = JSON.stringify([at, bucket, producer, consumer]);
   const [open, whole] = [crashFolds.isOpen(key, i === 0), crashFolds.isOpen(`${key} flight`, false)];
   return h("li", crashFolds.button(key, open, `${time(at)} replication of `, name(bucket), ", ", name(producer), " → ", name(consumer)),
-    h("p.exit", restarted ? `The connection was restarted at ${time(restarted)}.` : "The connection has not been restarted.",
+    h("p.exit", fate(restarted, connected),
       aborted && [" The crash aborted rebalance ", h("code", aborted), "."]),
     open && h("div", causes(cause),
       flight.length > 0 && [

@@ -16,13 +16,15 @@ const phaseOf = (step) => Object.keys(phases).find((phase) => phases[phase].incl
 
 let status = null;
 let admin = false;
+// missed is the ID of a rebalance that had ended before the reader could stop it. That notice outlasts the rebalance.
+let missed = null;
 
 export function allowSteering(allowed) {
   admin = allowed;
 }
 
 export function showProgress(latest) {
-  if (latest.rebalance_id !== status?.rebalance_id) show($("steered"));
+  if (latest.rebalance_id !== status?.rebalance_id && missed !== status?.rebalance_id) show($("steered"));
   status = latest;
   $("steering").hidden = !status.rebalance_id;
   show($("pause"), status.state === "paused" ? "Resume" : "Pause");
@@ -103,9 +105,14 @@ export function showTimeline({ moves, until, more }) {
 // steer names the rebalance that the reader was looking at: by now another one may run.
 async function steer(id, how, reason = "") {
   show($("steered"), `Waiting for the manager to ${how} the rebalance…`);
-  const failure = await request("POST", `rebalances/${encodeURIComponent(id)}/${how}?reason=${encodeURIComponent(reason)}`)
-    .then(() => null, (error) => h("span.bad", `Could not ${how} the rebalance: ${error.message}`));
-  show($("steered"), failure);
+  const isOver = id !== status.rebalance_id;
+  try {
+    const { outcome } = await request("POST", `rebalances/${encodeURIComponent(id)}/${how}?reason=${encodeURIComponent(reason)}`);
+    missed = how === "stop" && (isOver || outcome !== "stopped") ? id : null;
+    show($("steered"), missed && h("span.bad", `Nothing was stopped: that rebalance had already ended as ${outcome}. Any later one keeps running.`));
+  } catch (error) {
+    show($("steered"), h("span.bad", `Could not ${how} the rebalance: ${error.message}`));
+  }
 }
 
 $("pause").addEventListener("click", () => steer(status.rebalance_id, status.state === "paused" ? "resume" : "pause"));

@@ -35,7 +35,7 @@ function draw() {
   const bucket = status?.buckets.find((bucket) => bucket.name === $("bucket").value);
   const grid = grids.get(bucket?.name);
   $("vbuckets").classList.toggle("empty", !grid?.copies.length);
-  show($("bucket-facts"), bucket ? facts(bucket) : "There is no bucket yet.");
+  show($("bucket-facts"), bucket ? facts(bucket, grid?.no_active) : "There is no bucket yet.");
   if (!grid?.copies.length) return;
   const nodes = status.members.map((member) => member.name);
   $("heat").classList.toggle("many", nodes.length > 12);
@@ -45,9 +45,9 @@ function draw() {
   point(grid, bucket.vbuckets);
 }
 
-const facts = ({ vbuckets, replicas, map }) =>
+const facts = ({ vbuckets, replicas, map }, noActive) =>
   [count(vbuckets, "vbucket"), count(replicas, "replica"), map.moving > 0 && `${number(map.moving)} to move`,
-    map.short > 0 && `${number(map.short)} with too few replicas`, map.lost > 0 && `${number(map.lost)} without an active`,
+    map.short > 0 && `${number(map.short)} with too few replicas`, noActive > 0 && `${number(noActive)} without an active`,
   ].filter(Boolean).join(", ");
 
 // paint draws one pixel for each cell; the style sheet stretches them. A cell has the average colour of its vbuckets, unless one of
@@ -68,7 +68,7 @@ function paint(grid, nodes, vbuckets) {
   grid.copies.forEach((index, i) => {
     const [node, vb, active] = [grid.nodes[index], Math.floor(i / grid.width), i % grid.width === 0];
     (active ? actives : replicas)[cell(node, vb)]++;
-    if (active && (down.has(node) || held.has(vb))) marks.set(cell(node, vb), "broken");
+    if (down.has(node) || (active && held.has(vb))) marks.set(cell(node, vb), "broken");
     if (active && index < 0) for (const any of nodes) marks.set(cell(any, vb), "broken");
   });
 
