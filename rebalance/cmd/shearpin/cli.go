@@ -366,10 +366,9 @@ func help(options kong.HelpOptions, ctx *kong.Context) error {
 }
 
 // usageError reports an invalid command line, and returns the exit status. If --json was given, and
-// the line names either the demo command or no command, the error is printed as a failed demo
-// result in JSON.
+// the line names the demo command, the error is printed as a failed demo result in JSON.
 func usageError(err error, command string, s streams) int {
-	if (command == "" || command == demoName) && wantsJSON(s.args) {
+	if command == demoName && wantsJSON(s.args) {
 		printJSON(s.out, demo.Failed(err))
 		return exitUsage
 	}

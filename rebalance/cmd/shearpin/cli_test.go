@@ -216,7 +216,7 @@ func TestNoCommand(t *testing.T) {
 func TestUsageErrorOffersHelpForInvokedCommand(t *testing.T) {
 	long.Only(t)
 	for want, lines := range map[string][][]string{
-		"--help":      {{"--frob"}, {"frob"}, {"--frob", "kvnode"}},
+		"--help":      {{"--frob"}, {"frob"}, {"--frob", "kvnode"}, {"map", "orders", "--json"}},
 		"demo --help": {{"demo", "--frob"}, {"demo", "kvnode"}, {"demo", "--trace", "kvnode", "--nodes", "0"}},
 		"kvnode --help": {
 			{"kvnode", "--frob"},
