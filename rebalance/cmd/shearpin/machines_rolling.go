@@ -27,6 +27,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/problems"
 	"github.com/shearpin/shearpin/rebalance/internal/util/boundedfile"
 	"github.com/shearpin/shearpin/rebalance/internal/util/printable"
+	"github.com/shearpin/shearpin/rebalance/internal/util/release"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
@@ -91,12 +92,7 @@ func (c *machinesUpgradeCommand) run(s streams) int {
 		return fail(err, exitUsage, s)
 	}
 	work := deploy.Rolling{Package: c.Package, Digest: fmt.Sprintf("%x", digest.Sum(nil)), Force: c.Force}
-	return c.withLock(s, func() int {
-		if exit := c.roll(work, s); exit != exitComplete {
-			return exit
-		}
-		return finish(prometheus.UpgradeAlerts(c.Folder, s.err), s)
-	})
+	return c.withLock(s, func() int { return c.roll(work, s) })
 }
 
 func (f *rollingFlags) roll(work deploy.Rolling, s streams) int {
@@ -132,30 +128,61 @@ func (f *rollingFlags) roll(work deploy.Rolling, s streams) int {
 	if exit := f.execute(plan, s); exit != exitComplete {
 		return exit
 	}
-	if work.Package != "" {
-		for _, note := range unusedSafeguards(status.Status) {
-			fmt.Fprintln(s.err, note)
-		}
-	}
+	isRolledBack := work.Force // no manager may be left to ask
 	if !f.Script && !work.Force && !work.Abandon {
-		warnOfClientProblems(anyLeader.managerFlags, s)
+		status = review(anyLeader.managerFlags, status, s)
+		isRolledBack = isOlderRelease(status.Release)
 	}
-	return finish(errors.Join(folder.WriteAccess(f.Folder), folder.RememberUser(f.Folder, f.SSHUser)), s)
+	err = errors.Join(folder.WriteAccess(f.Folder), folder.RememberUser(f.Folder, f.SSHUser))
+	if err == nil && work.Package != "" {
+		err = f.concludeUpgrade(status, isRolledBack, s)
+	}
+	return finish(err, s)
 }
 
-// warnOfClientProblems prints any reasons why newly started clients can't use the cluster. A
-// rolling restart or upgrade can succeed in spite of such problems, because its final wait ignores
-// them, so the operator has to be told.
-func warnOfClientProblems(manager managerFlags, s streams) {
+// review returns the status after a rolling restart or upgrade, or the earlier one if the manager
+// doesn't answer. It prints any reasons why newly started clients can't use the cluster. The work
+// can succeed in spite of such problems, because its final wait ignores them, so the operator has
+// to be told.
+func review(manager managerFlags, status client.Status, s streams) client.Status {
 	manager.ask(s, func(ctx context.Context, api *client.Client) error { // it prints its error, but the work is done anyway
-		status, err := api.Status(ctx)
-		for _, problem := range trouble.Of(status).Summary() {
+		now, err := api.Status(ctx)
+		if err != nil {
+			return err
+		}
+		status = now
+		for _, problem := range trouble.Of(now).Summary() {
 			if problem.IsOfClients {
 				s.warn(problem.Text)
 			}
 		}
-		return err
+		return nil
 	})
+	return status
+}
+
+// isOlderRelease reports whether a manager's release, such as "shearpin 1.4", is older than this
+// command's.
+func isOlderRelease(name string) bool {
+	numbers := func(name string) []int {
+		n := make([]int, 2)
+		_, _ = fmt.Sscanf(name, "%s %d.%d", new(string), &n[0], &n[1]) // the rest stay 0
+		return n
+	}
+	return slices.Compare(numbers(name), numbers(release.Name)) < 0
+}
+
+// concludeUpgrade says what is left to do once a package has been installed. After a rollback, it
+// recommends no setting and no alert, because the older release may not know them.
+func (f *rollingFlags) concludeUpgrade(status client.Status, isRolledBack bool, s streams) error {
+	if isRolledBack {
+		fmt.Fprintln(s.err, advice.RolledBack())
+		return nil
+	}
+	for _, note := range unusedSafeguards(status.Status) {
+		fmt.Fprintln(s.err, note)
+	}
+	return prometheus.UpgradeAlerts(f.Folder, s.err)
 }
 
 // unusedSafeguards returns a note for each of these features that is turned off:

@@ -19,6 +19,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/layout"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/web"
 	"github.com/shearpin/shearpin/rebalance/internal/advice"
+	"github.com/shearpin/shearpin/rebalance/internal/util/release"
 	"github.com/shearpin/shearpin/test/long"
 )
 
@@ -118,4 +119,15 @@ func TestANewEngineThatIsStillStartingIsNotCalledDown(t *testing.T) {
 	add := start("", "nodes", "add", "n3=n3.test:11207", "--config", dir)
 	require.Equal(t, exitComplete, add.wait(t), add.err.String())
 	assert.NotContains(t, add.out.String(), "but n3")
+}
+
+func TestTheLastLinesOfAnUpgradeFitItsDirection(t *testing.T) {
+	for name, isOlder := range map[string]bool{"shearpin 1.4": true, release.Name: false, "shearpin 1.100": false} {
+		require.Equal(t, isOlder, isOlderRelease(name), name)
+		var out strings.Builder
+		flags := rollingFlags{Folder: t.TempDir()}
+		require.NoError(t, flags.concludeUpgrade(client.Status{}, isOlder, streams{err: &out}))
+		assert.Equal(t, isOlder, strings.Contains(out.String(), advice.RolledBack().String()), name)
+		assert.Equal(t, !isOlder, strings.Contains(out.String(), "disk_period"), name)
+	}
 }

@@ -624,6 +624,11 @@ func TooFewManagers() Advice {
 
 // Programs.
 
+// RolledBack is for a cluster that has gone back to an older release.
+func RolledBack() Advice {
+	return Advice{"After a rollback, let all replicas count for durable writes again, as soon as all nodes answer", command("janitor")}
+}
+
 // NoManager is for a cluster without a running manager.
 func NoManager() Advice { return Advice{"Start a manager", command("serve")} }
 
