@@ -87,7 +87,7 @@ type call func(*clientv3.Client) (*pb.ResponseHeader, error)
 func (m *member) do(request call) (cluster uint64, err error) {
 	client, err := m.connect()
 	if err != nil {
-		return 0, err
+		return 0, namingSilence(m.endpoint, err)
 	}
 	header, err := request(client)
 	if status.Code(err) == codes.Unavailable || errors.Is(rpctypes.Error(err), rpctypes.ErrAuthFailed) {
@@ -98,7 +98,31 @@ func (m *member) do(request call) (cluster uint64, err error) {
 			_ = client.Close() // Close only reports that its context was cancelled
 		}
 	}
-	return header.GetClusterId(), err
+	return header.GetClusterId(), namingSilence(m.endpoint, err)
+}
+
+// silence is a timeout or a closed connection, whose own text wouldn't say what has failed to
+// answer.
+type silence struct {
+	who string
+	err error
+}
+
+func (s *silence) Error() string { return "no answer from " + s.who }
+func (s *silence) Unwrap() error { return s.err }
+
+// namingSilence wraps err in a [silence] if it only says that a call has ended without an answer.
+// The endpoint is empty if the call wasn't made to one member.
+func namingSilence(endpoint string, err error) error {
+	code := status.Code(err) // a call is cancelled if another one closes their connection
+	isSilence := errors.Is(err, context.DeadlineExceeded) || code == codes.DeadlineExceeded || code == codes.Canceled
+	if !isSilence || errors.As(err, new(*silence)) {
+		return err
+	}
+	if endpoint == "" {
+		return &silence{"etcd", err}
+	}
+	return &silence{"etcd at " + endpoint, err}
 }
 
 // identify asks which cluster the member belongs to. It needs no quorum.

@@ -56,7 +56,7 @@ func (t *timeouts) runWithin(ctx context.Context, timeout time.Duration, call fu
 	if err == nil && ctx.Err() == nil {
 		t.answered.record(time.Since(began))
 	}
-	return err
+	return namingSilence("", err)
 }
 
 // longestCall is the longest call of the last slowPeriod.
