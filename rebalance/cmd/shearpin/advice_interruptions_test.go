@@ -23,6 +23,10 @@ func agentHangs(t *testing.T) {
 	text := c.awaitOutput("shearpin status", "up, no agent", "the agent of n1 does not answer")
 	c.reads(text, advice.AgentDown("n1"))
 	assert.NotContains(t, text, advice.Lagging("n1", "n0").Text)
+	refused, err := c.run("shearpin buckets flush orders --yes")
+	require.Error(t, err)
+	c.reads(refused, advice.AgentDown("n1"))
+	assert.NotContains(t, refused, "shearpin failover")
 
 	c.agents[1].end(syscall.SIGKILL)
 	c.agents[1].start(t, c.dir, filepath.Join(c.dir, "n1.log"), "agent", "--config", "n1.yaml")

@@ -84,7 +84,7 @@ func (e *erasure) begin(ctx context.Context, members []string) (serving []string
 	serving = lists.Keep(inMap, func(node string) bool { return !e.hasExited(node, silent[node]) })
 	if missing := lists.Intersect(slices.Sorted(maps.Keys(silent)), serving); len(missing) > 0 {
 		return nil, fmt.Errorf("nothing was deleted, because %s %w %q (%s). %s",
-			advice.And(missing), cluster.ErrMayBeServing, e.bucket, silent[missing[0]].Error(), advice.SilentServers(missing))
+			advice.And(missing), cluster.ErrMayBeServing, e.bucket, silent[missing[0]].Error(), e.toReach(missing))
 	}
 	// The roles go first, because nothing would revoke them if the manager died after the next
 	// step.
@@ -107,6 +107,17 @@ func (e *erasure) hasExited(node string, err error) bool {
 		return true
 	}
 	return err != nil && e.Planner.Health.Node(node).WasRefused
+}
+
+// toReach returns the advice for nodes that keep the erasure from going on. The failover of a node
+// whose engine still serves would be refused too, so its agent has to come back.
+func (e *erasure) toReach(silent []string) advice.Advice {
+	for _, node := range silent {
+		if n := e.Planner.Health.Node(node); n.State == cluster.NodeUp && n.Problem == cluster.NodeNoAgent {
+			return advice.AgentDown(node)
+		}
+	}
+	return advice.SilentServers(silent)
 }
 
 // erase flushes or deletes the bucket. Nothing else may run meanwhile.
@@ -142,7 +153,7 @@ func (e *erasure) erase(ctx context.Context) error {
 	var unfinished error
 	if missed := e.stillServing(serving, failed); len(missed) > 0 {
 		unfinished = errors.Join(fmt.Errorf("the other nodes have deleted their documents, but %s %w %q (%s). %s",
-			advice.And(missed), cluster.ErrMayBeServing, e.bucket, failed[missed[0]].Error(), advice.SilentServers(missed),
+			advice.And(missed), cluster.ErrMayBeServing, e.bucket, failed[missed[0]].Error(), e.toReach(missed),
 		), e.Eraser.Protect(ctx, e.bucket, missed))
 	}
 	e.Snapshot.ForgetJanitor(e.bucket)
