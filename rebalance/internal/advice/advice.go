@@ -590,7 +590,8 @@ func ManagerDown(host string) Advice {
 // MachineLeaving replaces [ManagerDown] and [MachineLost] for a machine that is being retired or
 // replaced, and whose services may therefore have been stopped on purpose.
 func MachineLeaving(host string) Advice {
-	return Advice{Text: "If " + cmp.Or(host, "the missing manager's machine") + " is being retired or replaced, leave its services stopped. " +
+	machine := cmp.Or(host, "the missing manager's machine")
+	return Advice{Text: "If " + machine + " is being retired or replaced, leave its services stopped. " +
 		"Finish the retirement: wait for that command, or repeat it if it was interrupted"}
 }
 

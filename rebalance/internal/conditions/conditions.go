@@ -68,7 +68,8 @@ func NotUp(s cluster.Status) (unmet []cluster.Unmet) {
 			return n.Node == member.Name && n.State == cluster.NodeUp && (n.Agent == nil || n.Agent.State == cluster.AgentConnected)
 		})
 		if member.Membership == cluster.Active && !up {
-			unmet = append(unmet, cluster.Unmet{Kind: cluster.ProblemNode, Node: member.Name, Reason: member.Name + " or its agent is not up"})
+			reason := member.Name + " or its agent is not up"
+			unmet = append(unmet, cluster.Unmet{Condition: cluster.Healthy, Kind: cluster.ProblemNode, Node: member.Name, Reason: reason})
 		}
 	}
 	return append(unmet, holds(s)...)
@@ -77,5 +78,6 @@ func NotUp(s cluster.Status) (unmet []cluster.Unmet) {
 // holds returns the buckets that the manager refuses to change now. A hold that only the janitor's
 // last run has met is no more than a warning.
 func holds(s cluster.Status) []cluster.Unmet {
-	return unmetOf(problemsOf(s).Only(cluster.ProblemHold).Where(func(p problems.Problem) bool { return p.Level == cluster.LevelCritical }))
+	isCritical := func(p problems.Problem) bool { return p.Level == cluster.LevelCritical }
+	return unmetOf(problemsOf(s).Only(cluster.ProblemHold).Where(isCritical))
 }

@@ -273,7 +273,8 @@ func adviceForMissingCopies(
 	for _, node := range catalog.InMaps(docs, failedOver) { // this advice comes last, because it discards copies that work again
 		switch {
 		case slices.ContainsFunc(statuses, func(n cluster.NodeStatus) bool { return n.Node == node && n.State == cluster.NodeUnknown }):
-			ways = append(ways, forNode(cluster.ProblemFailedOver, node, advice.Silent([]string{node}))) // if it is up, it should be added back instead
+			// If it is up, it should be added back instead.
+			ways = append(ways, forNode(cluster.ProblemFailedOver, node, advice.Silent([]string{node})))
 		// Only advise finishing the node's failover if that loses no data. The check for that
 		// assumes that every other node still has all its data, even if it is down. A restarting
 		// node may have lost some, so give no such advice while a node with copies is restarting.

@@ -372,7 +372,8 @@ func (f *vbucketFacts) explainSilent(e *cluster.Explanation) (found []cluster.Fi
 // it answers the manager.
 func (f *vbucketFacts) explainActiveNode(e *cluster.Explanation) (found []cluster.Finding) {
 	for _, p := range f.problems {
-		turnsAway := (p.IsOfClients && !p.IsManagement) || p.Kind == cluster.ProblemFull || (p.Kind == cluster.ProblemFenced && p.Bucket == e.Bucket)
+		isFenced := p.Kind == cluster.ProblemFenced && p.Bucket == e.Bucket
+		turnsAway := isFenced || p.Kind == cluster.ProblemFull || (p.IsOfClients && !p.IsManagement)
 		if turnsAway && slices.Contains(p.Nodes, e.Chain.Active()) {
 			found = append(found, cluster.Finding{Code: cluster.FoundNodeProblem, Text: p.Text + ".", Remedies: p.Remedies})
 		}

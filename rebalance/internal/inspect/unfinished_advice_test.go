@@ -13,8 +13,9 @@ import (
 func TestAdviceAllowsForUnfinishedWork(t *testing.T) {
 	addBack, rebalance := bringBack("n0"), buildReplicas()
 	remedies := func(ways ...cluster.Remedy) []cluster.Remedy { return ways }
-	choose := cluster.Remedy{Kind: cluster.ProblemDiverged, Bucket: "orders", Text: "First choose whether to keep the diverged copies on n1, because a rebalance " +
-		`that would overwrite them is refused; explain shows the choices for vb 3 of "orders"`}
+	choose := cluster.Remedy{Kind: cluster.ProblemDiverged, Bucket: "orders"}
+	choose.Text = "First choose whether to keep the diverged copies on n1, because a rebalance " +
+		`that would overwrite them is refused; explain shows the choices for vb 3 of "orders"`
 	refused := &cluster.Report{LoadError: "the files are too new"}
 	diverged := func(node string) []cluster.BucketStatus {
 		return []cluster.BucketStatus{{Name: "orders", KeptChanges: cluster.Divergence{{VB: 3, Node: node}}}}

@@ -48,14 +48,16 @@ func ofAutoFailover(s cluster.Status) (all List) {
 	}
 	for _, node := range s.Failbacks {
 		all = append(all, Note(
-			automatic, "an automatic failback will give %s its actives back, once it has stayed healthy and the replicas are in sync", node).on(node))
+			automatic, "an automatic failback will give %s its actives back, once it has stayed healthy and the replicas are in sync",
+			node).on(node))
 	}
 	if on && a.Count >= a.MaxNodes {
 		outlook := "; a complete rebalance resets the count"
 		if len(s.Returns) > 0 {
 			outlook = ", at most until " + s.Returns[0].Node + " is back"
 		}
-		all = append(all, Warning(automatic, "the limit of automatic failovers has been reached%s", outlook).advising(advice.NoFailoversLeft()))
+		p := Warning(automatic, "the limit of automatic failovers has been reached%s", outlook)
+		all = append(all, p.advising(advice.NoFailoversLeft()))
 	}
 	return all
 }

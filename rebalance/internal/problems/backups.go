@@ -29,7 +29,8 @@ func ofBackups(buckets []cluster.BucketStatus, now time.Time) (all List) {
 			p = Warning(cluster.ProblemBackup, "%s, more than %.0f hours ago", p.Text, backupTooOld.Hours())
 		}
 		if status.Error != "" {
-			p = Warning(cluster.ProblemBackup, "%s; the last attempt failed at %s: %s", p.Text, printable.Stamp(status.Failed), printable.Line(status.Error))
+			p = Warning(cluster.ProblemBackup, "%s; the last attempt failed at %s: %s",
+				p.Text, printable.Stamp(status.Failed), printable.Line(status.Error))
 		}
 		all = append(all, p.in(b.Name))
 	}

@@ -55,7 +55,8 @@ func ofActives(s cluster.Status, b cluster.BucketStatus, down []string) (all Lis
 		all = append(all, p)
 	}
 	if b.Hold == "" && b.Checked.IsZero() {
-		all = append(all, Note(cluster.ProblemUnchecked, "%s has not been checked yet", b.Name).in(b.Name).preventing(cluster.Healthy).quietly())
+		p := Note(cluster.ProblemUnchecked, "%s has not been checked yet", b.Name).in(b.Name)
+		all = append(all, p.preventing(cluster.Healthy).quietly())
 	}
 	return all
 }
@@ -226,7 +227,8 @@ func ofLosses(b cluster.BucketStatus) (all List) {
 		var p Problem
 		switch {
 		case loss.Emptied:
-			p = Critical(cluster.ProblemLoss, "%s: %s at %s", b.Name, loss, found).advising(advice.Emptied(b.Name, lists.Ranges(loss.VBuckets)))
+			p = Critical(cluster.ProblemLoss, "%s: %s at %s", b.Name, loss, found).
+				advising(advice.Emptied(b.Name, lists.Ranges(loss.VBuckets)))
 		case loss.Reason != "":
 			p = Warning(cluster.ProblemLoss, "%s: %s (detected at %s)", b.Name, loss, found)
 		default:

@@ -19,7 +19,8 @@ func ofComparisons(buckets []cluster.BucketStatus) (all List) {
 			continue
 		}
 		all = slices.Concat(all, unreadableCopies(b.Name, c.Unreadable), differingCopies(b.Name, c.Differences))
-		p := Note(cluster.ProblemComparison, "%s: the last complete comparison of its copies ended at %s", b.Name, printable.Stamp(c.Completed))
+		p := Note(cluster.ProblemComparison, "%s: the last complete comparison of its copies ended at %s",
+			b.Name, printable.Stamp(c.Completed))
 		if c.Completed.IsZero() {
 			p = Note(cluster.ProblemComparison, "%s: its copies have not all been compared yet", b.Name)
 		}

@@ -25,7 +25,8 @@ func ofDeleted(deleted []cluster.DeletedDocuments) (all List) {
 			}
 			all = append(all, p)
 		}
-		all = append(all, Note(cluster.ProblemDeleted, "%s: keep-copy has deleted %s that %s couldn't read (%s). The keys are saved in %s on %s",
+		all = append(all, Note(cluster.ProblemDeleted,
+			"%s: keep-copy has deleted %s that %s couldn't read (%s). The keys are saved in %s on %s",
 			d.Bucket, printable.Count(d.Documents, "document"), d.Node, printable.Stamp(d.At), d.Folder, d.Machine).in(d.Bucket))
 		for _, saved := range d.Copies {
 			where := "run on " + saved.Machine

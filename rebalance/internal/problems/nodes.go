@@ -107,7 +107,8 @@ func ofAgent(n cluster.NodeStatus) List {
 	p = p.because("%s: %s", p.Text, n.Agent.Reason)
 	p.Text = n.Agent.Reason
 	if n.Agent.State != cluster.AgentRefused {
-		p.Text = fmt.Sprintf("the agent of %s does not answer; if it is not running, nothing is replicated to that node: %s", n.Node, p.Text)
+		p.Text = fmt.Sprintf("the agent of %s does not answer; if it is not running, nothing is replicated to that node: %s",
+			n.Node, p.Text)
 	}
 	return List{p}
 }

@@ -16,7 +16,8 @@ import (
 func ofRebalance(s cluster.Status, others List) (all List) {
 	if s.Progress != nil && s.Progress.Stuck != nil {
 		stuck := s.Progress.Stuck
-		all = append(all, Warning(cluster.ProblemStuck, "the rebalance has made no progress since %s: %s", printable.Stamp(stuck.Since), stuck))
+		all = append(all, Warning(cluster.ProblemStuck, "the rebalance has made no progress since %s: %s",
+			printable.Stamp(stuck.Since), stuck))
 	}
 	if s.State == cluster.Paused {
 		p := Note(cluster.ProblemPaused, "the rebalance is paused; nothing else can start meanwhile, not even the janitor")

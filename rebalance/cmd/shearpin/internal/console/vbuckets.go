@@ -31,7 +31,8 @@ func (c *Console) Explanation(e rebalance.Explanation) {
 		}
 		fmt.Fprintf(w, "Serves clients\t%s\n", served)
 		if m := e.Move; m != nil {
-			fmt.Fprintf(w, "Move\tin step %s since %s, last progress at %s\n", m.Step, printable.Stamp(m.Since), printable.Stamp(m.Advanced))
+			fmt.Fprintf(w, "Move\tin step %s since %s, last progress at %s\n",
+				m.Step, printable.Stamp(m.Since), printable.Stamp(m.Advanced))
 		}
 	})
 	c.table(func(w io.Writer) {

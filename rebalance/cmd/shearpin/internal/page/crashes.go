@@ -20,8 +20,8 @@ type crash struct {
 	Consumer string    `json:"consumer"`
 	Cause    []string  `json:"cause"`
 	Flight   []string  `json:"flight"`
-	// Restarted is when the connections were started again, and Connected when they had reached both
-	// engines. Each is zero until then.
+	// Restarted is when the connections were started again, and Connected when they had reached
+	// both engines. Each is zero until then.
 	Restarted time.Time `json:"restarted,omitzero"`
 	Connected time.Time `json:"connected,omitzero"`
 	// Aborted is the ID of the rebalance that has failed because of the crash, if any.

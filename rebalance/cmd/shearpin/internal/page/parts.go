@@ -146,7 +146,8 @@ type grid struct {
 }
 
 func gridOf(s cluster.Status, bucket cluster.BucketStatus, chains vbmap.Map) grid {
-	g := grid{Bucket: bucket.Name, Nodes: []string{}, Width: 1, Held: []uint16{}, NoActive: bucket.Map.Lost + problems.Unreachable(s, bucket)}
+	g := grid{Bucket: bucket.Name, Nodes: []string{}, Width: 1, Held: []uint16{}}
+	g.NoActive = bucket.Map.Lost + problems.Unreachable(s, bucket)
 	for _, chain := range chains {
 		g.Width = max(g.Width, len(chain))
 	}

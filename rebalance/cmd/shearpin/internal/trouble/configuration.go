@@ -26,7 +26,8 @@ func configuration(s client.Status) (found problems.List) {
 	}
 	found = append(found, certificates(s, time.Now())...)
 	if len(config.Restart) > 0 {
-		found = append(found, problems.Note(OfConfiguration, "%s: changed, but needs a restart: %s", config.File, strings.Join(config.Restart, ", ")))
+		found = append(found, problems.Note(OfConfiguration, "%s: changed, but needs a restart: %s",
+			config.File, strings.Join(config.Restart, ", ")))
 	}
 	for _, d := range config.Differences {
 		found = append(found, problems.Note(OfConfiguration, "%s:%d: %s", config.File, d.Line, d.Text))

@@ -77,7 +77,8 @@ func ManagerFailures(m *client.Managers) (found problems.List) {
 	}
 	if slices.ContainsFunc(m.Etcd, func(e client.EtcdMember) bool { return e.Full }) {
 		found = append(found,
-			problems.Critical(OfManagers, "etcd is full, so nothing can be changed, and no other manager could take over. %s", advice.EtcdFull()))
+			problems.Critical(OfManagers, "etcd is full, so nothing can be changed, and no other manager could take over. %s",
+				advice.EtcdFull()))
 	}
 	for _, e := range m.Etcd {
 		if e.Problem != "" && !e.Full {

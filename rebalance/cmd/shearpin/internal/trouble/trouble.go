@@ -26,7 +26,8 @@ func Of(s client.Status) problems.List {
 
 // Unsettled returns the reasons why it is not yet safe to take a machine out of service.
 func Unsettled(s client.Status, stop conditions.Stop) []string {
-	return slices.Concat(conditions.Reasons(stop.Obstacles(s.Status, cluster.Settled)), MissingBuckets(s), ManagerFailures(s.Managers).Texts())
+	return slices.Concat(conditions.Reasons(stop.Obstacles(s.Status, cluster.Settled)),
+		MissingBuckets(s), ManagerFailures(s.Managers).Texts())
 }
 
 // MissingBuckets lists the buckets of the configuration that don't exist yet.
