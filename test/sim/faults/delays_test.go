@@ -96,7 +96,7 @@ func (w *world) noteDelays(vbs []vbucket) {
 		limit = auto.After.Duration() + reactionTime
 	}
 	for _, at := range vbs {
-		if !w.hasIntactActive(at) && (w.causeOf(outage{vbucket: at}, status) != "" || w.hasCopiesOutsideChains(at.bucket)) {
+		if !w.couldServe(at, status) {
 			continue
 		}
 		since, isOld := before[at]
@@ -116,6 +116,20 @@ func (w *world) noteDelays(vbs []vbucket) {
 			})
 		}
 	}
+}
+
+// couldServe reports whether an offline vbucket could serve without weakening a guarantee.
+func (w *world) couldServe(at vbucket, status rebalance.Status) bool {
+	hasWrongClock := func(node string) bool { return w.around.engines.of(node).ahead != 0 }
+	chain := w.chainOf(at)
+	left := w.nodesThatAre(working, chain.Members())
+	switch {
+	case w.isDamaged(at.bucket, at.vb), len(left) > 0 && len(slices.DeleteFunc(left, hasWrongClock)) == 0:
+		return false // the copies that are left may be wrong
+	case w.hasIntactActive(at) && !hasWrongClock(chain.Active()):
+		return true
+	}
+	return w.causeOf(outage{vbucket: at}, status) == "" && !w.hasCopiesOutsideChains(at.bucket)
 }
 
 // hasIntactActive reports whether a vbucket's active has every write, and a replica is there to

@@ -40,10 +40,10 @@
 //     at all times.
 //
 // The steps "wait" and "settle" also judge how long outages last. A vbucket could serve if its
-// active is intact after clean stops, or if its outage has none of the causes above. It must then
-// serve within the setting "after" plus 10 s. Two rules allow 2 min instead: for an engine that was
-// stopped cleanly, and for engines that load together. With -v, the random stories print the
-// seconds that vbuckets have waited.
+// active is intact after clean stops, or if its bucket's outage has none of the causes above. It
+// must then serve within the setting "after" plus 10 s. Two rules allow 2 min instead: for an
+// engine that was stopped cleanly, and for engines that load together. With -v, the random stories
+// print the seconds that vbuckets have waited.
 //
 // The step "endure" judges crash loops and stopped flushers:
 //
@@ -92,7 +92,8 @@
 // backup or a plain copy, amid changes of collections, findings and clean stops. Unless such a
 // story kills an engine, no warning excuses a lost write. TestRandomLoops combines a crash loop or
 // a stopped flusher with another fault or an operation. Some of its stories have outages that must
-// not count as a crash loop.
+// not count as a crash loop. TestRandomRestarts has an engine that loads slowly, or a machine that
+// stays off after a clean shutdown of all, and then a second fault.
 //
 // To compare two versions of the manager, run the same seeds on both with "-v -measure 3m". Each
 // story then prints how many durable writes failed, how long vbuckets were offline, and what was
