@@ -5,16 +5,20 @@ import (
 	"errors"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/shearpin/shearpin/actors/actortest"
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/dcp/kvnode"
 	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/rebalancetest"
 	"github.com/shearpin/shearpin/rebalance/store"
+	"github.com/shearpin/shearpin/test/long"
 	"github.com/shearpin/shearpin/test/support/clustertest"
 )
 
@@ -112,4 +116,51 @@ func TestANameIsNotReusedWhileANodeAcceptsItsOldPassword(t *testing.T) {
 
 	c.diskFull.Store(false)
 	require.NoError(t, c.add("shop", "data_reader:orders"))
+}
+
+func TestANameIsReusedWithoutADownNodeThatHasNoConnectionsOfIt(t *testing.T) {
+	long.Only(t)
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		ctx := t.Context()
+		kit, manager := rebalancetest.Open(t, rebalancetest.Options{Agents: true}, rebalance.BucketConfig{Name: "orders", VBuckets: 3})
+		add := func(name string) error {
+			return manager.AddUser(ctx, cluster.NewUser{Name: name, Roles: []cluster.Role{"data_reader:orders"}, Password: leaked})
+		}
+		// removeConnected adds a user, connects it to n0 and n2, and removes it.
+		removeConnected := func(name string) (onN0 *kv.Client) {
+			require.NoError(t, add(name))
+			for _, i := range []int{2, 0} {
+				config := kit.Config()
+				held, err := kv.Connect(ctx, kv.Endpoint{
+					Addr: config.Nodes[i].Addr, Dial: config.Dial, Credentials: kv.Credentials{User: name, Password: leaked},
+				}, "orders")
+				require.NoError(t, err)
+				t.Cleanup(func() { _ = held.Close() })
+				onN0 = held
+			}
+			require.NoError(t, manager.RemoveUser(ctx, name))
+			return onN0
+		}
+		before := removeConnected("before")
+		kit.Kill("n2")
+		kit.Restart("n2")
+		actortest.Elapse(15 * time.Second)
+		after := removeConnected("after")
+		require.NoError(t, add("unused"))
+		require.NoError(t, manager.RemoveUser(ctx, "unused"))
+		kit.Partition("n2")
+		require.NoError(t, manager.Close(ctx))
+		manager, err := rebalance.Open(ctx, kit.Config())
+		require.NoError(t, err)
+		defer func() { assert.NoError(t, manager.Close(ctx)) }()
+		actortest.Elapse(15 * time.Second)
+
+		require.NoError(t, add("unused"))
+		require.ErrorContains(t, add("before"), "1 connections to n0 are still logged in")
+		require.NoError(t, errors.Join(before.Close(), after.Close()))
+		actortest.Elapse(time.Second)
+		require.NoError(t, add("before"), "n2 has restarted since the removal")
+		require.ErrorContains(t, add("after"), "n2 may have connections of the removed user after")
+	})
 }

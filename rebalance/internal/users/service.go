@@ -22,6 +22,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/mirror"
 	"github.com/shearpin/shearpin/rebalance/internal/remote"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/wire"
+	"github.com/shearpin/shearpin/rebalance/internal/settings"
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
@@ -33,7 +34,7 @@ const Name = "users"
 // users that the engines already have. Its methods may be called from any goroutine.
 type Service struct {
 	Stored *catalog.Cached[List]
-	// Removed has the names of the users that were removed last.
+	// Removed has the names of the removed users that may still have connections: see [removals].
 	Removed *catalog.Cached[[]string]
 	Send    enginecmd.Send
 	Members *catalog.Members
@@ -47,7 +48,7 @@ type Service struct {
 	Delivered func()
 	Log       *slog.Logger
 
-	// naming keeps a name from being removed between [Service.checkUnused] and its new use.
+	// naming keeps a name from being removed between a count of its logins and the use of that count.
 	naming  sync.RWMutex
 	editing sync.Mutex
 	latest  atomic.Pointer[wire.Users]
@@ -59,6 +60,8 @@ type Service struct {
 	// the call that made the change is still delivering it, so [Service.Behind] doesn't report the
 	// nodes that lack it.
 	awaited uint64
+	// counted says when each node was last asked for the logins of removed users.
+	counted map[string]time.Time
 }
 
 // delivery is the outcome of the last attempt to send the list of users to a node. The field
@@ -168,15 +171,20 @@ func (s *Service) Edit(ctx context.Context, name string, e cluster.UserEdit) err
 func (s *Service) Remove(ctx context.Context, name string) error {
 	s.naming.Lock()
 	defer s.naming.Unlock()
-	return s.change(ctx, func(l List) (List, error) {
+	err := s.change(ctx, func(l List) (List, error) {
 		next, err := l.remove(name)
 		if err != nil {
 			return nil, err
 		}
 		ctx, cancel := context.WithTimeout(ctx, catalog.RecordLimit)
 		defer cancel()
-		return next, s.noteRemoval(ctx, name)
+		return next, s.Removed.Save(ctx, s.removed().with(name))
 	})
+	if err == nil {
+		s.countAgain(settings.NamesOf(s.Members.All())...)
+		s.clearNodes(ctx)
+	}
+	return err
 }
 
 // RevokeBucket takes away all roles that name a bucket, so that they don't apply to the next bucket
@@ -316,6 +324,7 @@ func (s *Service) BeforeClients(ctx context.Context, node string) error {
 	if err := s.deliver(ctx, node); err != nil && !isUnmanaged(err) && !errors.As(err, new(*mirror.DisputeError)) {
 		return fmt.Errorf("updating its users: %w", err)
 	}
+	s.countAgain(node) // a restart has closed all connections
 	return nil
 }
 
@@ -406,7 +415,7 @@ func (s *Service) lastTo(node string) delivery {
 
 // Process returns the background process that keeps the nodes' lists of users up to date. It sends
 // the list to agents that have missed a change while they were disconnected, and retries deliveries
-// that have failed.
+// that have failed. It also notes which nodes have no connections of removed users any more.
 func (s *Service) Process() actors.Process { return &process{service: s} }
 
 type process struct {
@@ -436,6 +445,9 @@ func (p *process) HandleInfo(c *actors.Context, msg any) error {
 		}
 		c.Go(func(ctx context.Context) any {
 			p.service.deliverAll(ctx)
+			p.service.naming.RLock()
+			defer p.service.naming.RUnlock()
+			p.service.clearNodes(ctx)
 			return tried{}
 		})
 	case tried:
