@@ -48,8 +48,8 @@ func (c *Cluster) reconfigure(ctx context.Context, config Config) (restart []str
 	if err := c.autoFailover.Configured(ctx); err != nil {
 		return restart, err
 	}
-	if config.Throttle != before.Throttle { // otherwise, keep what a command has set
-		if err := c.SetThrottle(ctx, config.Throttle); err != nil {
+	if config.Throttle != before.Throttle {
+		if err := c.SetThrottle(ctx, settings.WithEdits(c.Throttle(), before.Throttle, config.Throttle)); err != nil {
 			return restart, err
 		}
 	}

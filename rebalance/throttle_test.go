@@ -190,6 +190,10 @@ func TestThrottleSetByCommandSurvivesManagerRestart(t *testing.T) {
 	require.NoError(t, c.Close(t.Context()))
 	c = open(Throttle{MovesPerNode: 3})
 	assert.Equal(t, Throttle{MovesPerNode: 3}, c.Throttle())
+	require.NoError(t, c.KeepThrottle(t.Context(), Throttle{MovesPerNode: 4}))
+	require.NoError(t, c.Close(t.Context()))
+	c = open(Throttle{MovesPerNode: 3, BytesPerSecond: 1 << 30})
+	assert.Equal(t, Throttle{MovesPerNode: 4, BytesPerSecond: 1 << 30}, c.Throttle(), "only the limit that has changed")
 	require.NoError(t, c.Close(t.Context()))
 	require.NoError(t, kept.Close())
 }

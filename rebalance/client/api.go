@@ -361,6 +361,9 @@ type Reloaded struct {
 	// keys whose new values only take effect when the manager restarts.
 	Changed []string `json:"changed"`
 	Restart []string `json:"restart,omitempty"`
+	// Overridden lists the keys under auto_failover and throttle whose values in the file are not
+	// in effect, because a command has set others. Each stays so until its value in the file changes.
+	Overridden []string `json:"overridden,omitempty"`
 	// Errors are the changes that could not be applied, such as adding a node that belongs to
 	// another cluster.
 	Errors []string `json:"errors,omitempty"`

@@ -10,8 +10,8 @@ import (
 )
 
 // CommandedAutoFailover holds the settings for automatic failover that an operator has made with a
-// command. They override the configured settings until someone changes those. To detect such a
-// change, the field Instead records the configured settings at the time of the command.
+// command. Each overrides the configured setting until someone changes that one. To detect such a
+// change, the field Instead records the configured settings at the time of the last write.
 type CommandedAutoFailover struct {
 	cluster.AutoFailoverSettings
 

@@ -93,29 +93,31 @@ func (s *Service) Load(ctx context.Context) error {
 }
 
 // Configured applies the configuration's settings for automatic failover, and must be called
-// whenever they may have changed. Changed settings override any that were made with [Service.Set].
+// whenever they may have changed. Each setting that has changed replaces the one that was made with
+// [Service.Set].
 func (s *Service) Configured(ctx context.Context) error {
 	s.changing.Lock()
 	defer s.changing.Unlock()
-	if last := s.Commanded.Last(); last != nil && last.Mode != "" && !s.applies(last) {
-		if err := s.Commanded.Save(ctx, catalog.CommandedAutoFailover{}); err != nil {
+	next, configured := s.current(), s.Settings.Load().AutoFailover
+	if last := s.Commanded.Last(); last != nil && last.Mode != "" && !reflect.DeepEqual(withDefaults(last.Instead), configured) {
+		if err := s.Commanded.Save(ctx, catalog.CommandedAutoFailover{AutoFailoverSettings: next, Instead: configured}); err != nil {
 			return err
 		}
 	}
-	return s.prepare(ctx, s.current())
-}
-
-func (s *Service) applies(c *catalog.CommandedAutoFailover) bool {
-	return c != nil && c.Mode != "" && reflect.DeepEqual(settings.MergeAutoFailover(c.Instead, c.Instead), s.Settings.Load().AutoFailover)
+	return s.prepare(ctx, next)
 }
 
 // current returns the settings in force, with their defaults.
 func (s *Service) current() cluster.AutoFailoverSettings {
-	autoFailoverSettings := s.Settings.Load().AutoFailover
-	if last := s.Commanded.Last(); s.applies(last) {
-		autoFailoverSettings = last.AutoFailoverSettings
+	configured := withDefaults(s.Settings.Load().AutoFailover)
+	if last := s.Commanded.Last(); last != nil && last.Mode != "" {
+		return settings.WithEdits(withDefaults(last.AutoFailoverSettings), withDefaults(last.Instead), configured)
 	}
-	return settings.MergeAutoFailover(autoFailoverSettings, autoFailoverSettings)
+	return configured
+}
+
+func withDefaults(s cluster.AutoFailoverSettings) cluster.AutoFailoverSettings {
+	return settings.MergeAutoFailover(s, s)
 }
 
 // prepare updates the store for new settings. Unless automatic failover is on, it cancels any

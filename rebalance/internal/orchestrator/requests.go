@@ -244,12 +244,12 @@ func (c *Control) KeepThrottle(ctx context.Context, throttle cluster.Throttle) e
 }
 
 // ResumeThrottle restores the rebalance throttle that [Control.KeepThrottle] saved under an earlier
-// manager. The saved throttle overrides the configured one, unless the configured one has changed
+// manager. Each saved limit overrides the configured one, unless the configured one has changed
 // since.
 func (c *Control) ResumeThrottle(ctx context.Context) error {
 	doc, _, err := c.Members.Read(ctx)
-	if err == nil && doc.Throttle != nil && doc.Throttle.Instead == c.Settings.Load().Throttle {
-		c.Throttle.Store(&doc.Throttle.Throttle)
+	if err == nil && doc.Throttle != nil {
+		c.Throttle.Store(new(settings.WithEdits(doc.Throttle.Throttle, doc.Throttle.Instead, c.Settings.Load().Throttle)))
 	}
 	return err
 }

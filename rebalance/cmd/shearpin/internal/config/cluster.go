@@ -27,7 +27,7 @@ func (c *Config) Cluster(log *slog.Logger) (rebalance.Config, error) {
 		Compaction: rebalance.Compaction{
 			Disabled: c.Compaction.Disabled, Threshold: c.Compaction.Threshold, PerNode: c.Compaction.PerNode,
 		},
-		Throttle: rebalance.Throttle{MovesPerNode: c.Throttle.MovesPerNode, BytesPerSecond: int64(c.Throttle.BytesPerSecond)},
+		Throttle: c.Throttle.Settings(),
 		Retry:    rebalance.RetryConfig{Enabled: c.Retry.Enabled, After: c.Retry.After.Of(), MaxAttempts: c.Retry.MaxAttempts},
 	}
 	if c.Store != "" {
@@ -132,4 +132,9 @@ func (c *Config) BucketConfigs() []rebalance.BucketConfig {
 		buckets[i] = settings.NewBucket(b.Name, b.Replicas, b)
 	}
 	return buckets
+}
+
+// Settings converts the throttle section to the cluster's type.
+func (t Throttle) Settings() rebalance.Throttle {
+	return rebalance.Throttle{MovesPerNode: t.MovesPerNode, BytesPerSecond: int64(t.BytesPerSecond)}
 }

@@ -239,6 +239,9 @@ func (c *Console) Reloaded(r client.Reloaded) {
 	if len(r.Changed)+len(r.Restart)+len(r.Errors) == 0 {
 		c.Step("nothing has changed in the manager's file; passwords, tokens and certificates were read again")
 	}
+	if len(r.Overridden) > 0 {
+		c.Step("still as a command has set them, not as in the file: " + strings.Join(r.Overridden, ", "))
+	}
 	if len(r.Errors) > 0 {
 		c.Step("not applied:")
 		c.list(r.Errors)

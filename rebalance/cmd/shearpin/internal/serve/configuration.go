@@ -12,6 +12,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/rebalance/client"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/config"
+	"github.com/shearpin/shearpin/rebalance/internal/settings"
+	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 	"github.com/shearpin/shearpin/rebalance/internal/util/release"
 )
 
@@ -109,12 +111,35 @@ func (m *Manager) reloadFile(ctx context.Context) (client.Reloaded, error) {
 	errs := m.apply(ctx, before, file)
 	m.configuration.recordAcceptance(file, restart, errs)
 	m.log.Info("configuration_reloaded", "file", m.config.Path, "changed", changed, "restart", restart, "errors", errs)
+	if len(errs) > 0 && m.life.Err() != nil {
+		return client.Reloaded{}, errClosing
+	}
 	m.logDifferences(ctx)
-	done := client.Reloaded{Changed: slices.Concat([]string{}, changed), Restart: restart, Errors: errs}
+	done := client.Reloaded{Restart: restart, Errors: errs}
+	if len(errs) == 0 && isClosed(m.leads) { // otherwise a value may differ because it wasn't applied
+		done.Overridden = m.overridden(file)
+	}
+	done.Changed = append([]string{}, lists.Exclude(changed, done.Overridden...)...)
 	if managers := m.managers.Load(); managers != nil {
 		done.Leader = managers.Leader.Name
 	}
 	return done, nil
+}
+
+// overridden lists the keys whose values in file aren't in force, because a command has set others.
+func (m *Manager) overridden(file *config.Config) (keys []string) {
+	configured, inForce := file.AutoFailover.Settings(), m.cluster.AutoFailover().AutoFailoverSettings
+	configured = settings.MergeAutoFailover(configured, configured)
+	if inForce.Mode == rebalance.AutoFailoverOff { // the cluster then reports no other setting
+		configured = rebalance.AutoFailoverSettings{Mode: configured.Mode}
+	}
+	for _, key := range settings.DifferingKeys(configured, inForce) {
+		keys = append(keys, "auto_failover."+key)
+	}
+	for _, key := range settings.DifferingKeys(file.Throttle.Settings(), m.cluster.Throttle()) {
+		keys = append(keys, "throttle."+key)
+	}
+	return keys
 }
 
 // errNotReloaded is reported for changes that a reload ignores.

@@ -138,3 +138,14 @@ func (w logWatcher) Handle(_ context.Context, r slog.Record) error {
 	}
 	return nil
 }
+
+func TestAReloadOnlyAppliesTheKeysThatHaveChanged(t *testing.T) {
+	m, ctx := newTestManager(t, "throttle: {moves_per_node: 8}\n"), t.Context()
+	_, err := m.client.SetThrottle(ctx, rebalance.Throttle{MovesPerNode: 2})
+	require.NoError(t, err)
+	require.NoError(t, os.WriteFile(m.config.Path, []byte(m.text+"throttle: {moves_per_node: 8, bytes_per_second: 8MiB/s}\n"), 0o600))
+	done, err := m.client.Reload(ctx)
+	require.NoError(t, err)
+	assert.Equal(t, client.Reloaded{Changed: []string{"throttle.bytes_per_second"}, Overridden: []string{"throttle.moves_per_node"}}, done)
+	assert.Equal(t, rebalance.Throttle{MovesPerNode: 2, BytesPerSecond: 8 << 20}, m.manager.Cluster().Throttle())
+}
