@@ -286,7 +286,7 @@ func (c *Client) noAnswer(ctx context.Context, err error) error {
 func refusal(answer *http.Response, where string) error {
 	text, err := io.ReadAll(io.LimitReader(answer.Body, 1<<20))
 	if err != nil {
-		return fmt.Errorf("status %s: %w", answer.Status, err)
+		return &UnreachableError{Where: where, Err: fmt.Errorf("status %s: %w", answer.Status, err)}
 	}
 	var body Refusal
 	kind, _, _ := mime.ParseMediaType(answer.Header.Get("Content-Type"))

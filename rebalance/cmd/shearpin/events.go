@@ -30,8 +30,11 @@ func (c *eventsCommand) run(s streams) int {
 				screen.Event(event)
 			}
 			if s.outputError() != nil {
-				break
+				return nil
 			}
+		}
+		if c.Follow {
+			return &client.Problem{Code: client.CodeClosing, Text: "the manager has stopped, so no more events follow"}
 		}
 		return nil
 	})

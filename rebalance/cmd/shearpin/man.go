@@ -106,5 +106,5 @@ var exitMeanings = [...]string{
 	exitFailed:      "Failed, refused, interrupted or incomplete.",
 	exitUsage:       "The command line or the configuration is wrong.",
 	exitStopped:     "The rebalance was stopped on request.",
-	exitUnreachable: "No manager answers or leads, or the connection to the manager was lost.",
+	exitUnreachable: "No manager answers or leads, or the leader stopped or was lost before it answered.",
 }

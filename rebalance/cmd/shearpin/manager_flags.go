@@ -257,10 +257,16 @@ func (f *managerFlags) status(err error, s streams) int {
 	switch {
 	case err == nil:
 		return exitComplete
-	case errors.As(err, new(*client.UnreachableError)), hasCode(err, client.CodeNotLeader):
+	case isLeaderMissing(err):
 		return reportError(f.withFolderAdvice(err), exitUnreachable, f.JSON, s)
 	}
 	return reportError(err, exitFailed, f.JSON, s)
+}
+
+// isLeaderMissing reports whether err means that no manager leads, or that the leader stopped or
+// was lost before it answered.
+func isLeaderMissing(err error) bool {
+	return errors.As(err, new(*client.UnreachableError)) || hasCode(err, client.CodeNotLeader) || hasCode(err, client.CodeClosing)
 }
 
 // withFolderAdvice appends a hint to update the cluster folder if that folder, from which the

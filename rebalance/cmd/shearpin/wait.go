@@ -94,7 +94,7 @@ func (c *waitCommand) await(s streams) (status client.Status, exit int) {
 				api, followsLeader = leader, true
 			}
 		}
-		answered = !errors.As(err, new(*client.UnreachableError))
+		answered = !errors.As(err, new(*client.UnreachableError)) && !hasCode(err, client.CodeClosing)
 		if err != nil {
 			missing = []string{c.withFolderAdvice(err).Error()}
 		}

@@ -161,9 +161,9 @@ func (m *Manager) handler() http.Handler {
 		switch {
 		case route.serve != nil:
 		case route.role == admin:
-			route.serve = m.unlessClosing(answer(route.timeout, route.status, m.withAudit(route.json)))
+			route.serve = m.unlessClosing(answer(route.timeout, route.status, m.blamingStop(m.withAudit(route.json))))
 		default:
-			route.serve = answer(route.timeout, route.status, route.json)
+			route.serve = answer(route.timeout, route.status, m.blamingStop(route.json))
 		}
 		if strings.Contains(route.pattern, client.Prefix) {
 			route.serve = m.onlyLeader(route.serve)

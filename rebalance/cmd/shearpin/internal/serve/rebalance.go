@@ -122,7 +122,7 @@ func (m *Manager) follower(run *rebalance.Run) *follower {
 		f = newFollower(run)
 		m.followers[run.ID()] = f
 		m.background.Go(func() {
-			f.watch(m.life, m.isStoreLost)
+			f.watch(m.life, m.isStoreLost, m.blameStop)
 			m.mu.Lock()
 			delete(m.followers, run.ID()) // a later request gets a new one, which ends at once
 			m.mu.Unlock()

@@ -618,3 +618,21 @@ func TestCloseDisconnectsFollowersOfTheEventLog(t *testing.T) {
 	m.close()
 	assert.NoError(t, <-ended)
 }
+
+func TestARequestThatCloseCutsShortIsNotReportedAsFailed(t *testing.T) {
+	m := newTestManager(t, "")
+	dropped, err := m.script.Add(fault.Rule{
+		Match: fault.Match{Direction: fault.Received, Opcodes: []mcbp.Opcode{mcbp.OpCreateBucket}}, Do: fault.Drop{},
+	})
+	require.NoError(t, err)
+	answered := make(chan error, 1)
+	go func() {
+		_, err := m.client.CreateBucket(t.Context(), client.Bucket{Name: "late", VBuckets: 4})
+		answered <- err
+	}()
+	require.NoError(t, dropped.Wait(t.Context(), 1))
+	m.close()
+	problem := &client.Problem{}
+	require.ErrorAs(t, <-answered, &problem)
+	assert.Equal(t, client.CodeClosing, problem.Code, problem.Text)
+}

@@ -23,7 +23,7 @@ func (m *Manager) backup(w http.ResponseWriter, r *http.Request) {
 	web.Extend(w, long)
 	var text bytes.Buffer
 	if err := m.cluster.Backup(r.Context(), &text); err != nil {
-		refuse(w, err)
+		refuse(w, m.blameStop(err))
 		return
 	}
 	w.Header().Set("Content-Type", "application/x-ndjson")

@@ -66,15 +66,15 @@ func newFollower(run *rebalance.Run) *follower {
 }
 
 // watch follows the rebalance until the rebalance or ctx has ended. lost reports whether the
-// manager has lost its store.
-func (f *follower) watch(ctx context.Context, lost func() bool) {
+// manager has lost its store, and blameStop is [Manager.blameStop].
+func (f *follower) watch(ctx context.Context, lost func() bool, blameStop func(error) error) {
 	for progress := range f.run.Progress() {
 		f.publish(client.Update{Progress: &progress})
 	}
 	// The loop above only ends when the rebalance or its orchestrator has ended, so Wait returns at
 	// once.
 	report, err := f.run.Wait(ctx)
-	f.end(report, err, lost())
+	f.end(report, blameStop(err), lost())
 }
 
 // end publishes the last update.
@@ -145,7 +145,7 @@ func (m *Manager) events(w http.ResponseWriter, r *http.Request) {
 	if !follow {
 		events, err := m.cluster.EventLog(r.Context(), since)
 		if err != nil {
-			refuse(w, err)
+			refuse(w, m.blameStop(err))
 			return
 		}
 		for _, event := range events {
