@@ -31,7 +31,10 @@ const (
 
 // changeWriter saves DCP streams to compressed files. It can be reused, but only for one file at a
 // time.
-type changeWriter struct{ encoder *zstd.Encoder }
+type changeWriter struct {
+	encoder *zstd.Encoder
+	limit   *diskLimit
+}
 
 // save writes the document changes in a DCP stream to a file, and returns once they are on disk. It
 // takes the position at which the stream starts, and returns the position at which it ended. It
@@ -53,7 +56,7 @@ func (w *changeWriter) save(
 				return permanentError{err}
 			}
 			sum = sha256.New()
-			if err = w.reset(io.MultiWriter(out, sum)); err != nil {
+			if err = w.reset(io.MultiWriter(w.limit.guard(out), sum)); err != nil {
 				return permanentError{err}
 			}
 		}

@@ -15,6 +15,7 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance/internal/route"
 	"github.com/shearpin/shearpin/rebalance/internal/util/atomicfile"
+	"github.com/shearpin/shearpin/rebalance/internal/util/hoststat"
 	"github.com/shearpin/shearpin/rebalance/internal/vbstream"
 )
 
@@ -42,6 +43,9 @@ type Schedule struct {
 	// Unadmitted also reads the engines that don't admit clients. After a restart, their copies may
 	// be outdated until a manager has checked them.
 	Unadmitted bool
+	// MaxDiskUse is how full the backup may make the folder's file system, in percent; 0 means
+	// [DefaultMaxDiskUse]. A backup that needs more room fails, and its files are deleted.
+	MaxDiskUse int
 	// Emptied returns the bucket's vbuckets that have lost all their data, unless an operator has
 	// acknowledged the loss. Backups that hold the lost documents are exempt from deletion. A nil
 	// Emptied means that there are no losses.
@@ -49,6 +53,17 @@ type Schedule struct {
 	// If Emptied can't tell, it returns false, and the backup checks every vbucket's failover log
 	// for signs of a loss.
 	Emptied func(ctx context.Context, uuid string) (vbs []uint16, known bool)
+
+	// measure replaces the measurement of the file system in tests.
+	measure func() hoststat.Space
+}
+
+func (s Schedule) diskLimit(folder string) *diskLimit {
+	limit := &diskLimit{percent: cmp.Or(s.MaxDiskUse, DefaultMaxDiskUse), measure: s.measure}
+	if meter := hoststat.New(folder); limit.measure == nil {
+		limit.measure = func() hoststat.Space { return meter.Disk("") }
+	}
+	return limit
 }
 
 // Created describes a new backup.
@@ -94,15 +109,19 @@ func Create(ctx context.Context, from Access, folder string, when Schedule, prog
 		return made, err
 	}
 	defer release()
-	c := &creation{bucket: b, inConflict: when.InConflict}
-	if err = c.begin(ctx, folder, when, started, &made, progress); err != nil {
+	c := &creation{bucket: b, inConflict: when.InConflict, limit: when.diskLimit(folder)}
+	if err = c.begin(ctx, folder, when, started, &made, progress); isOutOfRoom(err) && made.Resumed {
+		return made, giveUp(c.dir, err)
+	} else if err != nil {
 		return made, err
 	}
 	if err = c.streamAll(ctx, progress, "backing up vbuckets"); err == nil {
 		c.askForLosses(ctx, when) // not earlier, because the streams may have waited for vbuckets to be recreated
 		err = c.finish(ctx)
 	}
-	if err != nil {
+	if isOutOfRoom(err) {
+		return made, giveUp(c.dir, err)
+	} else if err != nil {
 		_ = saveUnfinished(c.dir, c.index) // if that fails too, the next backup continues from an earlier save
 		return made, err
 	}
@@ -142,6 +161,8 @@ func Create(ctx context.Context, from Access, folder string, when Schedule, prog
 // creation is a backup that is being written.
 type creation struct {
 	bucket *bucket
+	// limit is nil if the backup may fill its disk.
+	limit *diskLimit
 	// expirations, if set, asks the nodes to stream an expired document as an expiration, rather
 	// than as an ordinary deletion.
 	expirations bool
@@ -300,7 +321,7 @@ func (c *creation) streamAll(ctx context.Context, progress Progress, task string
 		}
 	}()
 	return inParallel(ctx, progress, task, vbs, func() func(context.Context, uint16) error {
-		p, keys, w := new(producer), &producer{onlyKeys: true}, new(changeWriter)
+		p, keys, w := new(producer), &producer{onlyKeys: true}, &changeWriter{limit: c.limit}
 		producers = append(producers, p, keys)
 		return func(ctx context.Context, vb uint16) error {
 			if err := c.stream(ctx, p, keys, w, vb); err != nil {

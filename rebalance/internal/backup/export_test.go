@@ -1,6 +1,10 @@
 package backup
 
-import "context"
+import (
+	"context"
+
+	"github.com/shearpin/shearpin/rebalance/internal/util/hoststat"
+)
 
 // The tests with a cluster are in a package of their own, because the manager imports this one.
 var (
@@ -41,4 +45,10 @@ func Reconnect(ctx context.Context, a Access, between func(addr string)) error {
 	}
 	between(addr)
 	return second.connect(ctx, b, m, addr)
+}
+
+// OnDisk returns the schedule for a file system that measure describes.
+func (s Schedule) OnDisk(measure func() hoststat.Space) Schedule {
+	s.measure = measure
+	return s
 }
