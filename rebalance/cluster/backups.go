@@ -13,6 +13,10 @@ type BackupAttempt struct {
 	Complete string `json:"complete,omitempty"`
 	// Error says what went wrong. It is required unless Complete is set.
 	Error string `json:"error,omitempty"`
+	// Node is a node on the machine that has the complete backup, if that machine has one. Copied
+	// means that the backup was also copied off the machine.
+	Node   string `json:"node,omitempty"`
+	Copied bool   `json:"copied,omitempty"`
 }
 
 // BackupStatus is what backup commands have reported about a bucket. The times come from the
@@ -23,6 +27,12 @@ type BackupStatus struct {
 	// Failed and Error are the time and the error of the last attempt, if that attempt failed.
 	Failed time.Time `json:"failed,omitzero"`
 	Error  string    `json:"error,omitempty"`
+	// Node and Copied describe the last complete backup, as in [BackupAttempt].
+	Node   string `json:"node,omitempty"`
+	Copied bool   `json:"copied,omitempty"`
+	// Retired means that the backups no longer count, because they weren't copied, and the machine
+	// of Node has left the cluster. Completed is then zero.
+	Retired bool `json:"retired,omitempty"`
 }
 
 // Restoring records that the restore of another cluster's backup into this cluster is unfinished.

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -15,6 +16,7 @@ import (
 	"github.com/shearpin/shearpin/dcp/kvnode"
 	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/rebalancetest"
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/test/support/clustertest"
 	"github.com/shearpin/shearpin/test/support/inspecttest"
@@ -120,4 +122,36 @@ func TestBackupsShowInTheStatusAndTheMetrics(t *testing.T) {
 	require.NoError(t, c.CreateBucket(ctx, rebalance.BucketConfig{Name: "orders", VBuckets: 1}))
 	assert.Zero(t, orders().Backup, "the new bucket has no backup")
 	assert.Subset(t, inspecttest.MetricValues(t, registry), map[string]float64{"backup_missing orders": 0, "backup_missing stock": 0})
+}
+
+func TestBackupsStopCountingWhenTheirNodeIsRemoved(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		ctx, registry := t.Context(), prometheus.NewRegistry()
+		config := rebalancetest.Start(t, rebalancetest.Options{Nodes: 2}).Config()
+		config.Metrics = registry
+		c, err := rebalance.Open(ctx, config)
+		require.NoError(t, err)
+		defer func() { assert.NoError(t, c.Close(ctx)) }()
+		require.NoError(t, c.CreateBucket(ctx, rebalance.BucketConfig{Name: "orders", VBuckets: 2}))
+		orders := func() rebalance.BucketStatus {
+			status, err := c.Status(ctx)
+			require.NoError(t, err)
+			return status.Buckets[0]
+		}
+		require.NoError(t, c.RecordBackup(ctx, "orders", cluster.BackupAttempt{Complete: orders().UUID, Node: "n1"}))
+		require.NoError(t, c.RecordBackup(ctx, "orders", cluster.BackupAttempt{Error: "why"}))
+		_, err = c.Failover(ctx, rebalance.FailoverRequest{Nodes: []string{"n1"}})
+		require.NoError(t, err)
+		assert.NotZero(t, orders().Backup.Completed, "a failed-over node may come back")
+
+		require.NoError(t, c.RemoveNode(ctx, "n1"))
+		assert.True(t, orders().Backup.Retired)
+		values := inspecttest.MetricValues(t, registry)
+		assert.NotContains(t, values, "backup_completed_timestamp_seconds orders")
+		assert.InDelta(t, 1, values["backup_missing orders"], 0)
+
+		require.NoError(t, c.RecordBackup(ctx, "orders", cluster.BackupAttempt{Complete: orders().UUID, Node: "n0"}))
+		assert.False(t, orders().Backup.Retired)
+	})
 }

@@ -3,6 +3,7 @@ package hosts
 import (
 	"fmt"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"testing"
 	"time"
@@ -138,4 +139,65 @@ func TestLostClusterIsRestoredFromNightlyBackup(t *testing.T) {
 	assert.NotRegexp(t, `"n\d"|10\.0\.0\.[123]\b`, status)
 	h.shearpin("wait --healthy")
 	assert.Contains(t, h.run("cd /etc/shearpin; ! shearpin backup restore-cluster /var/tmp/backups"), "the cluster has documents")
+}
+
+// The first host is the whole cluster, and the second has the repository.
+func TestABackupIsRestoredFromItsCopyAfterItsMachineIsGone(t *testing.T) {
+	restic := needs.Program(t, "restic")
+	d := newDeployment(t, 2)
+	h, vault := d.hosts[0], d.hosts[1]
+	const password = "a password for the copy"
+	manual := func(containing string) string {
+		return strings.NewReplacer("10.0.0.9", vault.address(), "YOUR PASSWORD", password).Replace(block(t, "backup.md", containing))
+	}
+	h.install()
+	d.run(oneHostInit(t))
+	h.shearpin("users add shop --role bucket_full_access:orders")
+	h.shearpin("set orders first confidential")
+	users := h.shearpin("users")
+
+	// The hosts can't download restic, and ssh-copy-id would ask for the account's password.
+	d.run(`scp "$1" "root@$2:/usr/bin/restic"`, restic, h.address())
+	makeKey, _, _ := strings.Cut(manual("ssh-copy-id"), "\n")
+	h.run(makeKey + "; ssh-keyscan " + vault.address() + " > /var/lib/shearpin/.ssh/known_hosts")
+	vault.run("useradd --create-home --password '*' vault; install -D -m 644 /root/.ssh/authorized_keys /home/vault/.ssh/authorized_keys")
+	vault.run("echo '" + h.run("cat /var/lib/shearpin/.ssh/id_ed25519.pub") + "' >> /home/vault/.ssh/authorized_keys")
+	h.run(manual("restic init"))
+	const copied = `(?m)^orders was last backed up at [^,]+, and copied off its machine`
+	before := regexp.MustCompile(copied).FindString(h.shearpin("status"))
+	require.NotEmpty(t, before, h.shearpin("status"))
+	assert.NotContains(t, h.run("systemctl show shearpin-backup.service; journalctl -u shearpin-backup"), password)
+
+	h.shearpin("set orders second 2")
+	vault.run("mv /home/vault/shearpin /home/vault/away")
+	h.run("! systemctl start shearpin-backup.service")
+	assert.Regexp(t, regexp.QuoteMeta(before)+"; the last attempt failed .* not copied", h.shearpin("status"))
+	vault.run("mv /home/vault/away /home/vault/shearpin")
+	h.run("systemctl start shearpin-backup.service")
+	assert.Regexp(t, copied+"$", h.shearpin("status"))
+	vault.run("! grep -r -e confidential -e orders /home/vault/shearpin")
+
+	h.reinstall()
+	d.run("rm -r cluster start.sh; " + oneHostInit(t))
+	d.run("export RESTIC_PASSWORD=$1 RESTIC_CACHE_DIR=cache; "+manual("restore latest"), password)
+	d.follow("All machines are lost", "host="+h.address())
+	assert.Equal(t, "confidential", h.shearpin("get orders first"))
+	assert.Equal(t, "2", h.shearpin("get orders second"))
+	assert.Equal(t, users, h.shearpin("users"))
+
+	d.step("a deleted bucket", func(*deployment) {
+		h.run("systemctl start shearpin-backup.service")
+		assert.Contains(d.t, h.shearpin("buckets delete orders --yes"), "took roles from shop (bucket_full_access:orders)")
+		_, giveBack, _ := strings.Cut(h.run("cd /etc/shearpin; "+manual("--bucket orders")), "To give that back:  shearpin ")
+		h.shearpin(giveBack)
+		assert.Equal(d.t, users, h.shearpin("users"))
+		assert.Equal(d.t, "2", h.shearpin("get orders second"))
+	})
+	d.step("saved changes need no manager's file", func(*deployment) {
+		const folder = "/var/lib/shearpin-agent/diverged/saved"
+		h.shearpin("backup create orders " + folder)
+		h.shearpin("buckets flush orders --yes")
+		h.run(strings.ReplaceAll(block(d.t, "copies.md", "backup show"), "FOLDER", folder))
+		assert.Equal(d.t, "2", h.shearpin("get orders second"))
+	})
 }

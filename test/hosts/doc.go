@@ -12,7 +12,8 @@
 //	go -C test/hosts test -timeout 2h [-engine /opt/couchbase/bin/memcached] [-package FILE.deb] [-etcd-package FILE.deb]
 //		[-release-package FILE.deb] [-node-modules DIR]
 //
-// The tests of monitoring and alerts also need prometheus on the PATH, and are skipped without it.
+// The tests of monitoring and alerts also need prometheus on the PATH, and that of the backups'
+// copy needs Debian's restic. They are skipped without them.
 //
 // The hosts' base system is downloaded once, into the user's cache folder.
 package hosts

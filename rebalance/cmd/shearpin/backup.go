@@ -30,7 +30,7 @@ type (
 		Restore backupRestoreCommand `cmd:"" help:"Write the documents of a backup into a bucket. By default, existing documents stay as they are."`
 
 		CreateCluster  backupCreateClusterCommand  `cmd:"" help:"Back up all buckets, the users, the settings and the store to a folder."`
-		RestoreCluster backupRestoreClusterCommand `cmd:"" help:"Restore all buckets, the users and the settings into a cluster without documents."`
+		RestoreCluster backupRestoreClusterCommand `cmd:"" help:"Restore all buckets, the users and the settings into a cluster without documents, or one deleted bucket."`
 	}
 	backupCreateCommand struct {
 		Bucket     string `arg:"" help:"The bucket."`
@@ -85,10 +85,14 @@ type scheduleFlags struct {
 	Keep      int           `placeholder:"N" help:"Afterwards, keep only a bucket's N newest intact full backups and their increments. Default: keep all."`
 
 	Unadmitted bool `help:"Also read engines that no manager has admitted since their restart. Their documents may be outdated."`
+
+	MaxDiskUse int `default:"${max_disk_use}" placeholder:"PERCENT" help:"Give up before the folder's disk is fuller than this (${default}). Only raise it for a disk that no engine uses."`
+
+	copyFlags
 }
 
 func (f *scheduleFlags) schedule() backup.Schedule {
-	return backup.Schedule{Full: f.Full, FullAfter: f.FullAfter, Keep: f.Keep, Unadmitted: f.Unadmitted}
+	return backup.Schedule{Full: f.Full, FullAfter: f.FullAfter, Keep: f.Keep, Unadmitted: f.Unadmitted, MaxDiskUse: f.MaxDiskUse}
 }
 
 type folderArgument struct {
@@ -181,8 +185,10 @@ func (f *scheduleFlags) validate() error {
 		return badFlag("--full-after", f.FullAfter, "must not be negative")
 	case f.Keep < 0:
 		return badFlag("--keep", f.Keep, "must not be negative")
+	case f.MaxDiskUse < 1 || f.MaxDiskUse > 100:
+		return badFlag("--max-disk-use", f.MaxDiskUse, "must be 1 to 100")
 	}
-	return nil
+	return checkPositive("--copy-timeout", f.CopyTimeout)
 }
 
 func (c *backupCreateCommand) validate() error {
@@ -194,22 +200,15 @@ func (c *backupCreateCommand) validate() error {
 
 func (c *backupCreateCommand) run(s streams) int {
 	return c.transfer(c.Bucket, s, func(ctx context.Context, from backup.Access) int {
-		job := &clusterbackup.Job{Folder: c.Folder, Access: from, Progress: progressOn(s), Warn: warnOn(s)}
+		job := &clusterbackup.Job{Folder: c.Folder, Access: from, Progress: progressOn(s), Warn: warnOn(s), Copy: c.copier(s)}
 		if c.Config != "" || len(c.Node) == 0 {
 			if job.Manager, job.NoManager = c.manager().connect(); job.Manager != nil {
 				defer job.Manager.Close()
 			}
 		}
-		var made backup.Created
-		err := probeBucket(ctx, from)
-		if err == nil {
-			when := c.schedule()
-			when.Quick, when.InConflict = c.Quick, c.InConflict
-			made, err = job.CreateOne(ctx, c.Bucket, when)
-		}
-		if job.Manager != nil {
-			clusterbackup.Report(ctx, job.Manager, c.Bucket, made, err, job.Warn)
-		}
+		when := c.schedule()
+		when.Quick, when.InConflict = c.Quick, c.InConflict
+		made, err := job.CreateOne(ctx, c.Bucket, when, func() error { return probeBucket(ctx, from) })
 		return conclude(s, c.JSON, "result", made, made.Number != 0, (*console.Console).BackupCreated, err)
 	})
 }
@@ -343,6 +342,9 @@ func (c *backupRestoreCommand) validate() (err error) {
 	}
 	if c.Into != nil {
 		c.policy.Into, err = *c.Into, cmp.Or(err, checkCollection("--into", *c.Into))
+	}
+	if c.Config == "" && len(c.Node) == 0 && isMissing(c.manager().choice().file) {
+		c.Config = agentThatSaved(c.Folder)
 	}
 	return cmp.Or(err, c.sourceFlags.validate(), c.check(c.Bucket))
 }

@@ -12,13 +12,16 @@ import (
 
 	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/rebalance/client"
+	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/config"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/console"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/serve"
 	"github.com/shearpin/shearpin/rebalance/internal/advice"
 	"github.com/shearpin/shearpin/rebalance/internal/problems"
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
+	"github.com/shearpin/shearpin/rebalance/internal/users"
 	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
+	"github.com/shearpin/shearpin/rebalance/internal/util/printable"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
@@ -270,41 +273,73 @@ type (
 )
 
 func (c *bucketsFlushCommand) run(s streams) int {
-	return c.erase(&c.managerFlags, (*client.Client).FlushBucket, c.Name, "flushed", deletion{}, s)
+	return call(&c.managerFlags, s, func(api *client.Client, ctx context.Context) (change rebalance.BucketChange, err error) {
+		err = c.confirmation.ask(ctx, c.Name, c.JSON, s, func(confirmed bool) (err error) {
+			change, err = api.FlushBucket(ctx, c.Name, client.Erase{Confirm: confirmed})
+			return err
+		})
+		return change, err
+	}, func(screen *console.Console, change rebalance.BucketChange) {
+		showErased(screen, "flushed "+c.Name, change)
+	})
+}
+
+// deletedBucket is the result of "buckets delete".
+type deletedBucket struct {
+	rebalance.BucketChange
+
+	// Revoked has the users that have lost roles, each with only those roles.
+	Revoked []cluster.User `json:"revoked_roles,omitempty"`
+}
+
+func (d deletedBucket) revokedRoles() string {
+	var each []string
+	for _, user := range d.Revoked {
+		each = append(each, fmt.Sprintf("%s (%s)", user.Name, console.RoleList(user.Roles)))
+	}
+	return printable.Line(advice.And(each))
 }
 
 func (c *bucketsDeleteCommand) run(s streams) int {
-	return c.erase(&c.managerFlags, (*client.Client).DeleteBucket, c.Name, "deleted", c.deletion, s)
-}
-
-// eraser is the signature that the API client's FlushBucket and DeleteBucket methods share.
-type eraser func(*client.Client, context.Context, string, client.Erase) (rebalance.BucketChange, error)
-
-func (c *confirmation) erase(f *managerFlags, erase eraser, bucket, done string, d deletion, s streams) int {
 	gone := false
-	return call(f, s, func(api *client.Client, ctx context.Context) (change rebalance.BucketChange, err error) {
-		err = c.ask(ctx, bucket, f.JSON, s, func(confirmed bool) (err error) {
-			change, err = erase(api, ctx, bucket, client.Erase{Confirm: confirmed})
+	return call(&c.managerFlags, s, func(api *client.Client, ctx context.Context) (done deletedBucket, err error) {
+		err = c.confirmation.ask(ctx, c.Name, c.JSON, s, func(confirmed bool) error {
+			all, err := api.Users(ctx)
+			if err != nil {
+				return err
+			}
+			done.Revoked = users.RolesFor(all.Users, c.Name)
+			done.BucketChange, err = api.DeleteBucket(ctx, c.Name, client.Erase{Confirm: confirmed})
+			if p, ok := errors.AsType[*client.Problem](err); ok && p.Code == client.CodeNotConfirmed && len(done.Revoked) > 0 {
+				p.Text += "; it would also take roles from " + done.revokedRoles()
+			}
 			return err
 		})
-		if gone = d.isAbsent(err, func() (bool, error) {
+		if gone = c.isAbsent(err, func() (bool, error) {
 			all, err := api.Buckets(ctx)
-			return slices.ContainsFunc(all, func(b rebalance.BucketStatus) bool { return b.Name == bucket }), err
+			return slices.ContainsFunc(all, func(b rebalance.BucketStatus) bool { return b.Name == c.Name }), err
 		}); gone {
-			return change, nil
+			return deletedBucket{}, nil
 		}
-		return change, err
-	}, func(screen *console.Console, change rebalance.BucketChange) {
+		return done, err
+	}, func(screen *console.Console, done deletedBucket) {
 		if gone {
-			screen.Step(bucket + " does not exist")
+			screen.Step(c.Name + " does not exist")
 			return
 		}
-		screen.Step(fmt.Sprintf("%s %s: %d documents are gone", done, bucket, change.Documents))
-		showPending(screen, change.Waiting)
-		if len(change.Serving) > 0 {
-			screen.Step("warning: " + problems.Unflushed(change.Serving))
+		showErased(screen, "deleted "+c.Name, done.BucketChange)
+		if len(done.Revoked) > 0 {
+			screen.Step("took roles from " + done.revokedRoles())
 		}
 	})
+}
+
+func showErased(screen *console.Console, done string, change rebalance.BucketChange) {
+	screen.Step(fmt.Sprintf("%s: %d documents are gone", done, change.Documents))
+	showPending(screen, change.Waiting)
+	if len(change.Serving) > 0 {
+		screen.Step("warning: " + problems.Unflushed(change.Serving))
+	}
 }
 
 type bucketsIgnoreCommand struct {

@@ -9,6 +9,7 @@ import (
 	"reflect"
 	"regexp"
 	"slices"
+	"strconv"
 	"strings"
 	"sync"
 	"time"
@@ -18,6 +19,7 @@ import (
 	"golang.org/x/term"
 
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/demo"
+	"github.com/shearpin/shearpin/rebalance/internal/backup"
 	"github.com/shearpin/shearpin/rebalance/internal/util/timing"
 )
 
@@ -324,7 +326,10 @@ func grammar(cmd any, s streams, exit func(code int), more ...kong.Option) (*kon
 		kong.PostBuild(unsetEmptyVariables),
 		kong.TypeMapper(reflect.TypeFor[time.Duration](), kong.MapperFunc(decodeDuration)),
 		kong.WithHyphenPrefixedParameters(true),
-		kong.Vars{"version": thisBuild().String(), "faults": strings.Join(demo.Faults(), ", ")},
+		kong.Vars{
+			"version": thisBuild().String(), "faults": strings.Join(demo.Faults(), ", "),
+			"max_disk_use": strconv.Itoa(backup.DefaultMaxDiskUse),
+		},
 		longHelp,
 	)...)
 }

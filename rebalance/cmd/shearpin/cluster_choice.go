@@ -66,6 +66,19 @@ func (f *managerFlags) choice() clusterChoice {
 	return clusterChoice{file: f.path()}
 }
 
+// agentThatSaved returns the configuration file of the agent on this machine, if folder has changes
+// that this agent has saved, and otherwise "". Such a folder says which cluster it belongs to, even
+// on a machine without a manager.
+func agentThatSaved(folder string) string {
+	for _, path := range []string{filepath.Base(installedAgentFile), installedAgentFile} {
+		agent, err := config.LoadAgent(path)
+		if err == nil && isSameFile(folder+"/..", filepath.Join(filepath.Dir(agent.Resolve(agent.State)), "diverged")) {
+			return path
+		}
+	}
+	return ""
+}
+
 // description returns what the folder says about the cluster's machines. It is empty if that can't
 // be read, as for a user who only has access to a manager's files.
 func (at clusterChoice) description() *layout.Cluster {

@@ -51,7 +51,7 @@ type documentFlags struct {
 
 // accessFlags say how to reach the nodes.
 type accessFlags struct {
-	Config string   `placeholder:"FILE" help:"The manager's configuration, for node addresses, TLS and credentials. Default without --node: cluster.yaml, or the folder cluster."`
+	Config string   `placeholder:"FILE" help:"The manager's or an agent's configuration, for node addresses, TLS and credentials. Default without --node: cluster.yaml, or the folder cluster."`
 	Node   []string `placeholder:"HOST:PORT" help:"Nodes to ask for the map, instead of the configured ones."`
 	User   string   `placeholder:"NAME" help:"Log in as this user, with the password in SHEARPIN_PASSWORD."`
 	CA     string   `name:"ca" placeholder:"FILE" help:"Use TLS, and trust the certificates in this PEM file."`
@@ -118,11 +118,15 @@ func (f *accessFlags) manager() *managerFlags { return &managerFlags{Config: f.C
 
 // configuredOptions reads the manager's configuration file, and returns KV client options with the
 // same credentials and TLS settings that the manager uses. Unless --node is given, it also fills in
-// the nodes' addresses.
+// the nodes' addresses. A command that needs no manager also accepts an agent's file.
 func (f *accessFlags) configuredOptions(ctx context.Context) (o kvclient.Options, err error) {
 	file, err := config.Load(f.manager().choice().file)
 	if err != nil {
-		return o, err
+		agent, notAgents := config.LoadAgent(f.manager().choice().file)
+		if notAgents != nil || f.needsConfig {
+			return o, err
+		}
+		file = agent.ForClients()
 	}
 	c, err := file.Cluster(slog.New(slog.DiscardHandler))
 	if err != nil {

@@ -3,6 +3,7 @@ package catalog
 import (
 	"context"
 	"maps"
+	"net"
 	"slices"
 	"time"
 
@@ -28,10 +29,11 @@ func (d *ClusterDocument) UnfinishedRestore(now time.Time) (mark cluster.Restori
 // status of buckets that are not in docs.
 func (ms *Members) RecordBackup(ctx context.Context, docs []store.BucketDoc, uuid string, attempt cluster.BackupAttempt) error {
 	return ms.Change(ctx, func(doc *ClusterDocument) error {
-		status, now := cluster.BackupStatus{Completed: doc.Backups[uuid].Completed, Error: attempt.Error}, time.Now().UTC()
+		status, now := doc.Backups[uuid], time.Now().UTC()
 		if attempt.Complete != "" {
-			status.Completed = now
+			status = cluster.BackupStatus{Completed: now, Node: attempt.Node, Copied: attempt.Copied}
 		}
+		status.Failed, status.Error = time.Time{}, attempt.Error
 		if attempt.Error != "" {
 			status.Failed = now
 		}
@@ -59,4 +61,31 @@ func (ms *Members) ForgetBackups(ctx context.Context, docs []store.BucketDoc) er
 		maps.DeleteFunc(doc.Backups, func(uuid string, _ cluster.BackupStatus) bool { return gone(uuid) })
 		return nil
 	})
+}
+
+// retireBackups stops counting the backups that are only on machines without a member. The argument
+// before has the members before the last edit.
+func (d *ClusterDocument) retireBackups(before []cluster.Member) {
+	for uuid, status := range d.Backups {
+		isOwner := func(m cluster.Member) bool { return m.Name == status.Node }
+		if status.Node == "" || status.Copied || status.Retired || slices.ContainsFunc(d.Members, isOwner) {
+			continue
+		}
+		heir := -1
+		if at := slices.IndexFunc(before, isOwner); at >= 0 {
+			heir = slices.IndexFunc(d.Members, func(m cluster.Member) bool { return hostOf(m.Addr) == hostOf(before[at].Addr) })
+		}
+		if heir >= 0 {
+			status.Node = d.Members[heir].Name
+		} else {
+			status.Completed, status.Retired = time.Time{}, true
+		}
+		d.Backups = maps.Clone(d.Backups) // documents share their maps
+		d.Backups[uuid] = status
+	}
+}
+
+func hostOf(addr string) string {
+	host, _, _ := net.SplitHostPort(addr) // the members' addresses were checked
+	return host
 }

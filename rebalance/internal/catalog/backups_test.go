@@ -35,3 +35,20 @@ func TestFailoversAndCrashesWithDatesFarAheadAreForgotten(t *testing.T) {
 	assert.Equal(t, 1, h.CrashesOf("n1"))
 	assert.Zero(t, h.Return("n1").Earlier)
 }
+
+func TestBackupsThatAreOnlyOnARetiredMachineNoLongerCount(t *testing.T) {
+	night := time.Date(2026, 12, 30, 4, 0, 0, 0, time.UTC)
+	before := []cluster.Member{{Name: "n0", Addr: "a:1"}, {Name: "n1", Addr: "a:2"}, {Name: "n2", Addr: "b:1"}}
+	var stored ClusterDocument
+	require.NoError(t, json.Unmarshal([]byte(`{"backups":{
+		"shared":{"completed":"2026-12-30T04:00:00Z","node":"n0"}, "local":{"completed":"2026-12-30T04:00:00Z","node":"n2"},
+		"copied":{"completed":"2026-12-30T04:00:00Z","node":"n2","copied":true}, "elsewhere":{"completed":"2026-12-30T04:00:00Z"},
+		"earlier":{"node":"n3","retired":true}}}`), &stored))
+	doc := ClusterDocument{Members: before[1:2], Backups: stored.Backups}
+	doc.retireBackups(before)
+	assert.Equal(t, map[string]cluster.BackupStatus{
+		"shared": {Completed: night, Node: "n1"}, "local": {Node: "n2", Retired: true},
+		"copied": {Completed: night, Node: "n2", Copied: true}, "elsewhere": {Completed: night}, "earlier": {Node: "n3", Retired: true},
+	}, doc.Backups)
+	assert.False(t, stored.Backups["local"].Retired, "others may be reading the earlier document")
+}

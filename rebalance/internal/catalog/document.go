@@ -220,6 +220,7 @@ func (ms *Members) Change(ctx context.Context, edit func(doc *ClusterDocument) e
 		for i, member := range doc.Members { // however a member returns, it gets new writes
 			doc.Members[i].Drained = member.Drained && member.Membership == cluster.FailedOver
 		}
+		doc.retireBackups(before.Members)
 		if revision != 0 && reflect.DeepEqual(before, doc) {
 			return record.Leave, nil
 		}

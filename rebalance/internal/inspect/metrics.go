@@ -62,7 +62,7 @@ var (
 	backupTimeDesc = newDesc("shearpin_backup_completed_timestamp_seconds",
 		"When the last complete backup of a bucket ended; missing if there was none.", "bucket")
 	backupMissingDesc = newDesc("shearpin_backup_missing",
-		"Whether a bucket has no complete backup, although another bucket has one.", "bucket")
+		"Whether a bucket has no complete backup, although another bucket has one, or it had one on a machine that has left.", "bucket")
 	backupFailedDesc = newDesc("shearpin_backup_failed",
 		"Whether the last attempt to back up a bucket failed.", "bucket")
 )
@@ -238,7 +238,7 @@ func collectBackups(out chan<- prometheus.Metric, docs []store.BucketDoc, backup
 		if !status.Completed.IsZero() {
 			gauge(out, backupTimeDesc, status.Completed.Unix(), doc.Name)
 		}
-		gauge(out, backupMissingDesc, oneIf(isAnySaved && status.Completed.IsZero()), doc.Name)
+		gauge(out, backupMissingDesc, oneIf(status.Retired || (isAnySaved && status.Completed.IsZero())), doc.Name)
 		gauge(out, backupFailedDesc, oneIf(status.Error != ""), doc.Name)
 	}
 }

@@ -167,7 +167,8 @@ func (l List) withoutBucket(bucket string) (List, error) {
 	return next, err
 }
 
-func (l List) public() []cluster.User {
+// Public returns the users without their passwords, sorted by name.
+func (l List) Public() []cluster.User {
 	all := []cluster.User{}
 	for _, name := range slices.Sorted(maps.Keys(l)) {
 		all = append(all, cluster.User{Name: name, Roles: append([]cluster.Role{}, l[name].Roles...), Rotating: l[name].Hashes.count() > 1})

@@ -33,7 +33,7 @@ func TestAStoredUserKeepsItsPasswordDuringARotation(t *testing.T) {
 
 	both, err := before.edit("shop", cluster.UserEdit{Password: "the second password", KeepOld: true})
 	require.NoError(t, err)
-	assert.Equal(t, []cluster.User{{Name: "shop", Roles: reader, Rotating: true}}, both.public())
+	assert.Equal(t, []cluster.User{{Name: "shop", Roles: reader, Rotating: true}}, both.Public())
 	_, err = both.edit("shop", cluster.UserEdit{Password: "the third password", KeepOld: true})
 	require.ErrorContains(t, err, "drop the old one first")
 

@@ -102,3 +102,15 @@ func privileges(given []cluster.Role) Privileges {
 	}
 	return p
 }
+
+// RolesFor returns the users that have roles for a bucket, each with only those roles. Roles for
+// all buckets don't count.
+func RolesFor(all []cluster.User, bucket string) (found []cluster.User) {
+	for _, user := range all {
+		roles := slices.DeleteFunc(slices.Clone(user.Roles), func(role cluster.Role) bool { _, its := split(role); return its != bucket })
+		if len(roles) > 0 {
+			found = append(found, cluster.User{Name: user.Name, Roles: roles})
+		}
+	}
+	return found
+}

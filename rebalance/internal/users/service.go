@@ -244,7 +244,7 @@ func (s *Service) save(ctx context.Context, edit func(List) (List, error)) error
 
 // Users implements Cluster.Users.
 func (s *Service) Users() cluster.Users {
-	return cluster.Users{Users: s.list().public(), Behind: s.Behind()}
+	return cluster.Users{Users: s.list().Public(), Behind: s.Behind()}
 }
 
 // MayChangeCollections reports whether a user may change a bucket's collections. It checks the

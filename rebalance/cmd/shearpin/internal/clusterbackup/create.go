@@ -34,8 +34,9 @@ const requestTimeout = 30 * time.Second
 const optionalTimeout = 10 * time.Second
 
 // Create backs up a whole cluster: its users, its settings and every bucket. It backs up as much as
-// it can, even without a manager, and the error says what is missing. The config argument is the
-// path of the manager's configuration file, which is saved too.
+// it can, even without a manager, and the error says what is missing. It reports the outcome to the
+// manager, even if ctx has ended. The config argument is the path of the manager's configuration
+// file, which is saved too.
 func (j *Job) Create(ctx context.Context, config string, when backup.Schedule) (made Result[backup.Created], err error) {
 	var names []string
 	s, storeBackup, unsaved := j.fetchSettings(ctx)
@@ -51,43 +52,46 @@ func (j *Job) Create(ctx context.Context, config string, when backup.Schedule) (
 		names, err = j.bucketsOnNodes(ctx)
 	}
 	if unsaved == nil {
-		unsaved = j.save(s, storeBackup, config)
+		unsaved = j.save(ctx, s, storeBackup, config)
 	}
 	if unsaved == nil {
 		made.Settings = s.Saved
 	} else {
 		unsaved = fmt.Errorf("the users, the settings and the store were not saved, and any earlier ones were kept: %w", unsaved)
 	}
+	var attempts []attempt
 	for _, name := range names {
 		var one backup.Created
 		failed := cmp.Or(context.Cause(ctx), kv.CheckBucketName(name))
 		if failed == nil {
-			one, failed = j.create(ctx, s, name, filepath.Join(j.Folder, bucketsDir, name), when)
+			one, failed = j.create(ctx, s, name, j.bucketFolder(name), when)
 		}
 		if errors.Is(failed, errDeleted) {
 			j.Warn(fmt.Sprintf("%q is skipped, because it was deleted during the backup", name))
 			s.Buckets = slices.DeleteFunc(s.Buckets, func(b bucket) bool { return b.Name == name })
 			if unsaved == nil {
-				err = errors.Join(err, j.save(s, storeBackup, config))
+				err = errors.Join(err, j.save(ctx, s, storeBackup, config))
 			}
 			continue
 		}
-		if answered {
-			Report(ctx, j.Manager, name, one, cmp.Or(failed, unsaved), j.Warn)
-		}
+		attempts = append(attempts, attempt{name, one.UUID, cmp.Or(failed, unsaved)})
 		err = errors.Join(err, made.add(name, one, one.Number != 0, failed))
 	}
-	return made, errors.Join(unsaved, err)
+	return made, errors.Join(unsaved, err, j.conclude(ctx, attempts, answered))
 }
 
-// CreateOne backs up one bucket into the job's folder. It reads the documents directly from the
-// nodes, so it works even if the manager doesn't answer.
-func (j *Job) CreateOne(ctx context.Context, name string, when backup.Schedule) (backup.Created, error) {
-	var s *settings
-	if status, err := j.status(ctx); err == nil {
-		s = settingsIn(status)
+// CreateOne backs up one bucket into the job's folder, unless probe fails, and reports the outcome
+// to the manager. It reads the documents directly from the nodes, so it works even if the manager
+// doesn't answer.
+func (j *Job) CreateOne(ctx context.Context, name string, when backup.Schedule, probe func() error) (made backup.Created, err error) {
+	if err = probe(); err == nil {
+		var s *settings
+		if status, err := j.status(ctx); err == nil {
+			s = settingsIn(status)
+		}
+		made, err = j.create(ctx, s, name, j.Folder, when)
 	}
-	return j.create(ctx, s, name, j.Folder, when)
+	return made, errors.Join(err, j.conclude(ctx, []attempt{{name, made.UUID, err}}, j.Manager != nil))
 }
 
 var errDeleted = errors.New("the bucket was deleted during the backup")
@@ -162,20 +166,6 @@ func (j *Job) emptiedVBuckets(ctx context.Context, uuid string) (vbs []uint16, k
 	return nil, false
 }
 
-// Report tells the manager the outcome of an attempt to back up a bucket. It sends the report even
-// if ctx has ended.
-func Report(ctx context.Context, manager *client.Client, bucket string, made backup.Created, failed error, warn func(string)) {
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), optionalTimeout)
-	defer cancel()
-	attempt := cluster.BackupAttempt{Complete: made.UUID}
-	if failed != nil {
-		attempt.Error = failed.Error()
-	}
-	if err := manager.RecordBackup(ctx, bucket, attempt); err != nil {
-		warn(fmt.Sprintf("the status and the metrics won't show this backup of %q: %v", bucket, err))
-	}
-}
-
 // fetchSettings gets the cluster's settings and a backup of the store from the manager. That takes
 // several requests, the first of which lists the buckets. If only a later one fails, the partial
 // settings are returned along with the error, so that the buckets can still be backed up.
@@ -231,11 +221,15 @@ func usersIn(ctx context.Context, storeBackup io.Reader) (accounts []byte, err e
 
 // save writes the cluster's settings, the backup of its store and the manager's configuration into
 // the job's folder.
-func (j *Job) save(s *settings, storeBackup []byte, config string) error {
+func (j *Job) save(ctx context.Context, s *settings, storeBackup []byte, config string) error {
 	if kv.CheckBucketName(s.Cluster.UUID) != nil {
 		return fmt.Errorf("the manager identifies its cluster as %q, which is not a UUID", s.Cluster.UUID)
 	}
 	dir := filepath.Join(j.Folder, clustersDir, s.Cluster.UUID)
+	var err error
+	if s.Deleted, err = j.deletedSince(ctx, filepath.Join(dir, settingsName), s); err != nil {
+		j.Warn(fmt.Sprintf("the settings of any deleted buckets are lost: %v", err))
+	}
 	sealed, err := backup.Seal(s)
 	if err != nil {
 		return err

@@ -14,6 +14,7 @@ import (
 
 	"github.com/shearpin/shearpin/rebalance/client"
 	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/web"
 	"github.com/shearpin/shearpin/rebalance/internal/backup"
 	"github.com/shearpin/shearpin/rebalance/internal/route"
 )
@@ -46,4 +47,22 @@ func TestAFailedBackupIsReportedEvenIfOtherRequestsFail(t *testing.T) {
 	require.ErrorContains(t, err, "the users, the settings and the store were not saved")
 	require.Len(t, reports, 1)
 	assert.NotEmpty(t, (<-reports).Error)
+}
+
+func TestALeaderWithRelease14GetsTheReportThatItKnows(t *testing.T) {
+	reports := make(chan string, 1)
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		var known struct{ Complete, Error string }
+		body := json.NewDecoder(r.Body)
+		if body.DisallowUnknownFields(); body.Decode(&known) != nil {
+			web.Answer(w, http.StatusBadRequest, client.Refusal{Error: &client.Problem{Code: client.CodeBadRequest}})
+			return
+		}
+		reports <- known.Complete
+	}))
+	defer server.Close()
+	job := Job{Manager: client.NewTCPClient(server.Listener.Addr().String(), "token")}
+	defer job.Manager.Close()
+	require.NoError(t, job.report(t.Context(), "orders", cluster.BackupAttempt{Complete: "uuid", Node: "n0"}))
+	assert.Equal(t, "uuid", <-reports)
 }

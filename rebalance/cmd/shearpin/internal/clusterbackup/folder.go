@@ -1,5 +1,5 @@
 // Package clusterbackup backs up all buckets of a cluster with its users and settings, and restores
-// them into a new cluster. It gets the settings from the manager, and leaves the documents to
+// them into a new cluster, or one deleted bucket into a cluster that is in use. It gets the settings from the manager, and leaves the documents to
 // package backup. A folder has:
 //
 //	buckets/NAME/                an ordinary folder of backups
@@ -53,6 +53,8 @@ type settings struct {
 	Users        json.RawMessage              `json:"users,omitempty"`
 	AutoFailover cluster.AutoFailoverSettings `json:"auto_failover"`
 	Throttle     cluster.Throttle             `json:"throttle"`
+	// Deleted has the buckets that the cluster no longer has, while the folder has backups of them.
+	Deleted []bucketWithRoles `json:"deleted_buckets,omitempty"`
 
 	// unknown lists the buckets that the nodes have and the manager doesn't know. It isn't saved.
 	unknown []cluster.UnknownBucket
@@ -201,6 +203,8 @@ type Job struct {
 	Access   backup.Access
 	Progress backup.Progress
 	Warn     func(text string)
+	// Copy copies the folder off the machine after a backup. It may be nil.
+	Copy func(ctx context.Context, folder string) error
 }
 
 func (j *Job) access(bucket string) backup.Access {
@@ -225,6 +229,8 @@ type Result[T any] struct {
 	// Config is the manager's saved configuration. A restore doesn't apply it; that is left to the
 	// operator.
 	Config string `json:"config,omitempty"`
+	// Roles is only set by the restore of a single bucket.
+	Roles []LostRoles `json:"roles,omitempty"`
 	// DryRun means that nothing was changed: the other fields describe what a restore would do.
 	DryRun bool `json:"dry_run,omitempty"`
 }

@@ -1,6 +1,7 @@
 package clusterbackup
 
 import (
+	"encoding/json"
 	"os"
 	"path/filepath"
 	"testing"
@@ -8,6 +9,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/backup"
 )
 
@@ -24,4 +26,17 @@ func TestFormat1SettingsAreReadWithoutLoss(t *testing.T) {
 
 	_, err = BucketFolders(t.Context(), "testdata/format1", func(text string) { t.Error(text) })
 	assert.ErrorContains(t, err, `has no backup of the bucket "stock"`)
+}
+
+// The text is the first format of deleted buckets. Never change it.
+func TestTheSavedSettingsOfADeletedBucketCanBeRead(t *testing.T) {
+	var s settings
+	require.NoError(t, json.Unmarshal([]byte(`{"deleted_buckets":[
+		{"name":"stock","vbuckets":2,"replicas":0,"uuid":"u","roles":[{"name":"shop","roles":["data_reader:stock"]}]}]}`), &s))
+	all, err := s.everyBucket()
+	require.NoError(t, err)
+	assert.Equal(t, []bucketWithRoles{{
+		bucket{Name: "stock", VBuckets: 2, Replicas: new(0), UUID: "u"},
+		[]cluster.User{{Name: "shop", Roles: []cluster.Role{"data_reader:stock"}}},
+	}}, all)
 }

@@ -35,12 +35,8 @@ import (
 // deleted documents and old passwords.
 func (j *Job) Restore(ctx context.Context, from string, policy backup.Policy) (done Result[backup.Restored], err error) {
 	dryRun := policy.DryRun
-	all, unreadable := loadSettings(j.Folder)
-	s, err := choose(all, from, j.Folder)
-	if unreadable != nil && (from == "" || err != nil) {
-		return done, unreadable
-	}
-	if err = cmp.Or(err, j.NoManager); err != nil {
+	s, all, err := j.chosenCluster(from)
+	if err != nil {
 		return done, err
 	}
 	buckets, err := j.plan(ctx, s, all)
@@ -54,7 +50,7 @@ func (j *Job) Restore(ctx context.Context, from string, policy backup.Policy) (d
 	filled, err := j.withDocuments(ctx, status.Buckets)
 	if err == nil && len(filled) > 0 && status.Restoring.From != s.Cluster.UUID {
 		err = fmt.Errorf("the cluster has documents in %s, so nothing was restored; "+
-			"use backup restore to write into a bucket that is in use",
+			"use --bucket for one deleted bucket, or backup restore to write into a bucket that is in use",
 			strings.Join(filled, ", "))
 	}
 	if err != nil {
@@ -118,6 +114,17 @@ func (j *Job) Restore(ctx context.Context, from string, policy backup.Policy) (d
 	return done, errors.Join(err, j.markUnfinished(ctx, mark))
 }
 
+// chosenCluster returns the settings of the cluster to restore, and those of all clusters in the
+// folder. It fails if there is no manager to restore into.
+func (j *Job) chosenCluster(from string) (chosen *settings, all []*settings, err error) {
+	all, unreadable := loadSettings(j.Folder)
+	chosen, err = choose(all, from, j.Folder)
+	if unreadable != nil && (from == "" || err != nil) {
+		return nil, nil, unreadable
+	}
+	return chosen, all, cmp.Or(err, j.NoManager)
+}
+
 // markUnfinished tells the manager that a restore is unfinished, and which folder the restore reads
 // from.
 func (j *Job) markUnfinished(ctx context.Context, mark cluster.Restoring) (err error) {
@@ -128,7 +135,7 @@ func (j *Job) markUnfinished(ctx context.Context, mark cluster.Restoring) (err e
 }
 
 func (j *Job) source(b plannedBucket) backup.Source {
-	return backup.Source{Folder: filepath.Join(j.Folder, bucketsDir, b.Name), Backup: b.number, Warn: j.Warn}
+	return backup.Source{Folder: j.bucketFolder(b.Name), Backup: b.number, Warn: j.Warn}
 }
 
 // checkRoom fails if a bucket's memory quota is too low for the documents in its backup.
@@ -279,7 +286,7 @@ func (j *Job) plan(ctx context.Context, s *settings, all []*settings) (buckets [
 	}
 	for i := range buckets {
 		b := &buckets[i]
-		list, unreadable := backup.List(ctx, filepath.Join(j.Folder, bucketsDir, b.Name))
+		list, unreadable := backup.List(ctx, j.bucketFolder(b.Name))
 		b.missing = cmp.Or(unreadable, errors.New("it has no complete backup"))
 		for _, made := range slices.Backward(list) {
 			if made.State == backup.Unfinished {

@@ -82,6 +82,14 @@ func (a *Agent) commonConfig() *Config {
 	}
 }
 
+// ForClients returns a configuration with which a client reaches the cluster through the agent's
+// engine, and logs in as the agent does.
+func (a *Agent) ForClients() *Config {
+	c := a.commonConfig()
+	c.Nodes, c.PeerTLS = []Node{{Name: a.Node, Addr: a.Engine}}, nil
+	return c
+}
+
 func (a *Agent) check(ck *checker) {
 	ck.credentials()
 	ck.nodeConnections()

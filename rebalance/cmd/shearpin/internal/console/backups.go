@@ -7,6 +7,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/clusterbackup"
 	"github.com/shearpin/shearpin/rebalance/internal/backup"
 	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
@@ -143,4 +144,25 @@ func (c *Console) ClusterRestored(r clusterbackup.Result[backup.Restored]) {
 		c.Step("restored the users and settings of " + r.Settings.Format(time.RFC3339))
 		c.Step("cluster.yaml stays as it is; the old one is " + r.Config)
 	}
+	for _, lost := range r.Roles {
+		had := fmt.Sprintf("the user %s had %s", lost.User, RoleList(lost.Roles))
+		switch {
+		case lost.Command == "":
+			had += ", and has that again"
+		case lost.Removed:
+			had += ", but has been removed. To create it again, with a new password:  " + lost.Command
+		default:
+			had += ". To give that back:  " + lost.Command
+		}
+		c.Step(printable.Line(had))
+	}
+}
+
+// RoleList joins roles for a sentence.
+func RoleList(roles []cluster.Role) string {
+	texts := make([]string, len(roles))
+	for i, role := range roles {
+		texts[i] = string(role)
+	}
+	return strings.Join(texts, ", ")
 }

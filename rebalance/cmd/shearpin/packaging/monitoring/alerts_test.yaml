@@ -565,8 +565,8 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, bucket: carts}
             exp_annotations:
-              summary: Other buckets are backed up, but carts never was
-              description: Add the bucket to your backups. shearpin backup create-cluster saves all buckets.
+              summary: The cluster has had backups, but carts has none
+              description: It was never backed up, or only on a machine that has left. shearpin backup create-cluster saves all buckets.
               runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/backup.md#when-backups-stop
       - {alertname: ShearpinBackupTooOld, eval_time: 35h}
       - alertname: ShearpinBackupTooOld

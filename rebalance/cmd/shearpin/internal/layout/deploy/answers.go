@@ -48,13 +48,18 @@ func CheckNodes(answer []byte, names, addresses []string) error {
 func HadBackups(answer []byte) (bool, error) {
 	var status struct {
 		Error   any
-		Buckets []struct{ Backup struct{ Completed time.Time } }
+		Buckets []struct {
+			Backup struct {
+				Completed time.Time
+				Retired   bool
+			}
+		}
 	}
 	if err := json.Unmarshal(answer, &status); err != nil || status.Error != nil {
 		return false, errors.Join(errors.New("no manager reports whether there were backups"), err)
 	}
 	for _, b := range status.Buckets {
-		if !b.Backup.Completed.IsZero() {
+		if !b.Backup.Completed.IsZero() || b.Backup.Retired {
 			return true, nil
 		}
 	}

@@ -381,8 +381,8 @@ groups:
         for: 26h
         labels: {severity: warning}
         annotations:
-          summary: Other buckets are backed up, but {{ $labels.bucket }} never was
-          description: Add the bucket to your backups. shearpin backup create-cluster saves all buckets.
+          summary: The cluster has had backups, but {{ $labels.bucket }} has none
+          description: It was never backed up, or only on a machine that has left. shearpin backup create-cluster saves all buckets.
           runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/backup.md#when-backups-stop
       - alert: ShearpinBackupFailed
         expr: shearpin_backup_failed == 1
