@@ -236,8 +236,8 @@ func (c *Cluster) EditNodes(ctx context.Context, edits map[string]NodeEdit) erro
 }
 
 // SetAutoFailover changes the automatic failover settings; zero fields keep their value. Every node
-// must have an agent. The settings survive a restart of the manager. They take precedence over
-// [Config].AutoFailover until you change that field.
+// must have an agent. The settings survive a restart of the manager. Each takes precedence over
+// its field in [Config].AutoFailover until you change that field.
 func (c *Cluster) SetAutoFailover(ctx context.Context, s AutoFailoverSettings) error {
 	return c.change(ctx, func(ctx context.Context) error {
 		defer c.fences.Announce(ctx)

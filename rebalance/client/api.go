@@ -362,7 +362,8 @@ type Reloaded struct {
 	Changed []string `json:"changed"`
 	Restart []string `json:"restart,omitempty"`
 	// Overridden lists the keys under auto_failover and throttle whose values in the file are not
-	// in effect, because a command has set others. Each stays so until its value in the file changes.
+	// in effect, because a command has set others. Each stays so until its value in the file
+	// changes.
 	Overridden []string `json:"overridden,omitempty"`
 	// Errors are the changes that could not be applied, such as adding a node that belongs to
 	// another cluster.

@@ -10,8 +10,8 @@
 //
 // Every method returns a *[Problem] if the manager refuses or fails, and an *[UnreachableError] if
 // the manager is down or hangs. After an UnreachableError, or a Problem with [CodeClosing], the
-// change may or may not have been made, because operations continue after their client disconnects. No method blocks forever, even
-// without a deadline.
+// change may or may not have been made, because operations continue after their client disconnects.
+// No method blocks forever, even without a deadline.
 //
 // openapi.json in this folder describes the same API for other languages.
 package client

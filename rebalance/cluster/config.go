@@ -143,8 +143,8 @@ type Config struct {
 	// Retry restarts failed rebalances automatically.
 	Retry RetryConfig
 	// AutoFailover configures the automatic failover of nodes that stay down. It requires an agent
-	// on every node. A call to rebalance.Cluster.SetAutoFailover overrides these settings until you
-	// next change them here.
+	// on every node. A call to rebalance.Cluster.SetAutoFailover overrides each setting until you
+	// next change it here.
 	AutoFailover AutoFailoverSettings
 	// EventLog is how many events rebalance.Cluster.EventLog keeps, up to 1,000,000. 0 means 20,000
 	// events, which take about 10 MB.

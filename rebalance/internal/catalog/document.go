@@ -233,8 +233,8 @@ func (ms *Members) Change(ctx context.Context, edit func(doc *ClusterDocument) e
 }
 
 // StoredThrottle is a throttle that a command has set. The field Instead has the configured
-// throttle that the command has overridden. The command's throttle only applies for as long as the
-// configured throttle still equals Instead: a later change of the configuration wins.
+// throttle that the command has overridden. Each of the command's limits only applies for as long
+// as the configured limit is still as in Instead: a later change of the configuration wins.
 type StoredThrottle struct {
 	cluster.Throttle
 

@@ -56,8 +56,9 @@ var (
 	Identity = one("identity", storeOnly, GoesBack)
 	// Users is the users.List.
 	Users = one("users", mirrored, GoesBack)
-	// RemovedUsers lists the names of removed users, oldest first. If an old list lacks a name, the
-	// manager doesn't wait for that user's connections to close before the name is used again.
+	// RemovedUsers lists the removed users that may still have connections, and the nodes that have
+	// none of them. With an old list, the manager may not wait for a node that is down before a
+	// name is used again.
 	RemovedUsers = one("removed_users", storeOnly, GoesBack)
 	// Erasures has a store.Erasure for each flush or deletion that nodes have yet to carry out. An
 	// old one is only repeated on copies that provably predate it.

@@ -48,7 +48,8 @@ type Service struct {
 	Delivered func()
 	Log       *slog.Logger
 
-	// naming keeps a name from being removed between a count of its logins and the use of that count.
+	// naming keeps a name from being removed between a count of its logins and the use of that
+	// count.
 	naming  sync.RWMutex
 	editing sync.Mutex
 	latest  atomic.Pointer[wire.Users]

@@ -1,6 +1,6 @@
 // Package clusterbackup backs up all buckets of a cluster with its users and settings, and restores
-// them into a new cluster, or one deleted bucket into a cluster that is in use. It gets the settings from the manager, and leaves the documents to
-// package backup. A folder has:
+// them into a new cluster, or one deleted bucket into a cluster that is in use. It gets the
+// settings from the manager, and leaves the documents to package backup. A folder has:
 //
 //	buckets/NAME/                an ordinary folder of backups
 //	clusters/UUID/settings.json  the buckets' settings, the users and the manager's settings: all that a restore reads besides the documents
