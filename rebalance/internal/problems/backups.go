@@ -23,10 +23,18 @@ func ofBackups(buckets []cluster.BucketStatus, now time.Time) (all List) {
 	for _, b := range buckets {
 		status := b.Backup
 		p := Note(cluster.ProblemBackup, "%s was last backed up at %s", b.Name, printable.Stamp(status.Completed))
-		if status.Completed.IsZero() {
+		switch {
+		case status.Retired:
+			p = Warning(cluster.ProblemBackup,
+				"%s has no backup any more: its backups are on the machine of %s, which has left the cluster",
+				b.Name, printable.Line(status.Node))
+		case status.Completed.IsZero():
 			p = Note(cluster.ProblemBackup, "%s has no backup yet", b.Name)
-		} else if now.Sub(status.Completed) > backupTooOld {
+		case now.Sub(status.Completed) > backupTooOld:
 			p = Warning(cluster.ProblemBackup, "%s, more than %.0f hours ago", p.Text, backupTooOld.Hours())
+		}
+		if status.Copied {
+			p.Text += ", and copied off its machine"
 		}
 		if status.Error != "" {
 			p = Warning(cluster.ProblemBackup, "%s; the last attempt failed at %s: %s",

@@ -18,5 +18,6 @@ func TestOnlyOldOrFailedBackupsCauseWarnings(t *testing.T) {
 	assert.Equal(t, cluster.LevelNote, levelOf(cluster.BackupStatus{Completed: now.Add(-35 * time.Hour)}))
 	assert.Equal(t, cluster.LevelWarning, levelOf(cluster.BackupStatus{Completed: now.Add(-37 * time.Hour)}))
 	assert.Equal(t, cluster.LevelWarning, levelOf(cluster.BackupStatus{Failed: now, Error: "why"}))
+	assert.Equal(t, cluster.LevelWarning, levelOf(cluster.BackupStatus{Node: "n1", Retired: true}))
 	assert.Len(t, ofBackups(make([]cluster.BucketStatus, 3), now), 1)
 }
