@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"encoding/json"
+	"fmt"
 	"time"
 
 	"github.com/shearpin/shearpin/rebalance/client"
@@ -58,7 +59,8 @@ func (c *statusCommand) watch(s streams) int {
 
 // read fetches the status once; raw is its JSON, for comparing.
 func (c *statusCommand) read(api *client.Client) (status client.Status, raw string, err error) {
-	ctx, cancel := context.WithTimeout(context.Background(), shutdownTimeout)
+	late := &client.Problem{Code: client.CodeTimeout, Text: fmt.Sprintf("the manager has not answered within %v", shutdownTimeout)}
+	ctx, cancel := context.WithTimeoutCause(context.Background(), shutdownTimeout, late)
 	defer cancel()
 	if status, err = api.Status(ctx); err != nil {
 		return status, "", err

@@ -89,6 +89,10 @@ func NewProblem(err error) (status int, p *client.Problem) {
 		return statusOf(p.Code), p
 	}
 	p = &client.Problem{Code: client.CodeFailed, Text: err.Error(), Cause: rebalance.Causes(err)}
+	if err == context.DeadlineExceeded { //nolint:errorlint // a wrapped one says what has timed out
+		p.Text = "the manager has not answered in time"
+		p.Cause = []string{p.Text}
+	}
 	status = http.StatusInternalServerError
 	for _, kind := range kinds {
 		if kind.fits(err) {

@@ -50,7 +50,9 @@ func TestProblems(t *testing.T) {
 		assert.Equal(t, c.status, status, "%v", c.err)
 		assert.Equal(t, c.code, p.Code, "%v", c.err)
 	}
-	_, p := serve.NewProblem(&rebalance.RebalanceError{Bucket: "orders", Err: &rebalance.NodeError{Node: "n1", Err: errEnough}})
+	_, p := serve.NewProblem(context.DeadlineExceeded)
+	assert.Equal(t, "the manager has not answered in time", p.Text)
+	_, p = serve.NewProblem(&rebalance.RebalanceError{Bucket: "orders", Err: &rebalance.NodeError{Node: "n1", Err: errEnough}})
 	assert.Equal(t, []string{`rebalance of "orders" aborted`, "node n1", "enough"}, p.Cause)
 
 	// The text is for people, who need no long list.
