@@ -29,6 +29,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/health"
 	"github.com/shearpin/shearpin/rebalance/internal/inspect"
 	"github.com/shearpin/shearpin/rebalance/internal/janitor"
+	"github.com/shearpin/shearpin/rebalance/internal/maintenance"
 	"github.com/shearpin/shearpin/rebalance/internal/mgmt"
 	"github.com/shearpin/shearpin/rebalance/internal/mirror"
 	"github.com/shearpin/shearpin/rebalance/internal/nodeadmin"
@@ -38,6 +39,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/publish"
 	"github.com/shearpin/shearpin/rebalance/internal/remote"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/wire"
+	"github.com/shearpin/shearpin/rebalance/internal/reports"
 	"github.com/shearpin/shearpin/rebalance/internal/scrub"
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
 	"github.com/shearpin/shearpin/rebalance/internal/users"
@@ -106,7 +108,8 @@ type Cluster struct {
 	publisher   *publish.Publisher
 	compactor   *compaction.Compactor
 	guardrail   *guardrail.Guard
-	maintenance *catalog.MaintenanceWindow
+	maintenance *maintenance.Window
+	reports     *reports.Archive
 	planner     *planner.Planner
 	janitor     *janitor.Janitor
 	control     *orchestrator.Control
@@ -276,6 +279,7 @@ func (c *Cluster) tree() supervisor.Spec {
 					}),
 					worker(janitor.Name, c.janitor.Process),
 					c.control.Child(),
+					worker(maintenance.Name, c.maintenance.Process),
 					worker(healing.Name, c.autoFailover.Process),
 					worker(fence.Name, c.fences.Process),
 					worker(users.Name, c.users.Process),

@@ -26,6 +26,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/health"
 	"github.com/shearpin/shearpin/rebalance/internal/inspect"
 	"github.com/shearpin/shearpin/rebalance/internal/janitor"
+	"github.com/shearpin/shearpin/rebalance/internal/maintenance"
 	"github.com/shearpin/shearpin/rebalance/internal/nodeadmin"
 	"github.com/shearpin/shearpin/rebalance/internal/nodes"
 	"github.com/shearpin/shearpin/rebalance/internal/orchestrator"
@@ -35,6 +36,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/record"
 	"github.com/shearpin/shearpin/rebalance/internal/remote"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/wire"
+	"github.com/shearpin/shearpin/rebalance/internal/reports"
 	"github.com/shearpin/shearpin/rebalance/internal/scrub"
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
 	"github.com/shearpin/shearpin/rebalance/internal/users"
@@ -136,7 +138,10 @@ func newCluster(config Config, documents *store.Buckets, connect network) *Clust
 	c.mirror = c.newMirror(documents)
 	c.users = c.newUsers()
 	c.nodes = c.newNodes(documents)
-	c.maintenance = catalog.KeepMaintenance(c.store)
+	c.maintenance = &maintenance.Window{
+		System: c.system, Store: c.store, Events: c.events, Log: c.log.With("part", maintenance.Name),
+		Ended: func() { c.control.MaintenanceEnded() },
+	}
 	c.publisher = publish.New(publish.Options{
 		System: c.system, Buckets: documents, Settings: c.nodes.Creator.Published, Nodes: c.members.ClientNodes,
 		Guard: c.nodes.Guard.ForPublisher(), Generation: c.nodes.Staleness.Generation.Load,
@@ -151,6 +156,7 @@ func newCluster(config Config, documents *store.Buckets, connect network) *Clust
 		Send: c.nodes.Guard.SendFor(nodes.Survey), Creator: c.nodes.Creator, Health: c.health, Settings: &c.settings,
 	}
 	snapshot := orchestrator.NewSnapshot()
+	c.reports = &reports.Archive{Store: c.store, Recent: snapshot.Reports}
 	c.fences = c.newFences()
 	c.janitor = c.newJanitor(snapshot)
 	c.buckets.Findings.Lose = c.janitor.Repairer.Lose
@@ -352,7 +358,7 @@ func (c *Cluster) newControl(snapshot *orchestrator.Snapshot) *orchestrator.Cont
 			Limits: c.limits, Log: c.log, Members: c.members, Buckets: c.buckets, Guard: n.Guard, Router: c.router, Health: c.health,
 			Repairer: c.janitor.Repairer, Events: c.events, Automatic: actors.NewBus[FailoverEnded](),
 		},
-		Planner: c.planner, Janitor: c.janitor, Maintenance: c.maintenance,
+		Planner: c.planner, Janitor: c.janitor, InMaintenance: c.maintenance.On, Reports: c.reports,
 		Snapshot: snapshot, Resumes: c.members.AllWithAgents, ClosedError: c.closedError,
 	})
 }
@@ -410,6 +416,7 @@ func (c *Cluster) newInspector(snapshot *orchestrator.Snapshot) *inspect.Inspect
 		NodeStatuses: n.NodeStatuses, Erasures: n.Eraser.Left, UnknownBuckets: n.Unknown.List,
 		UsersBehind: c.users.Behind, AgentAnswers: c.router.Remote.Answers, Fenced: c.router.Remote.Fenced,
 		Differences: n.Reported.Differences, ClientCheck: c.clientCheck.Report, Findings: c.buckets.Findings,
+		Reports:      c.reports,
 		Orchestrator: c.control, AutoFailover: c.autoFailover, Snapshot: snapshot.View, Contested: c.janitor.Standalone.Contested,
 		LimitsOf: c.bucketAdmin.LimitsOf, Safety: c.janitor.Repairer.Safety, FailoverLosses: c.control.Failovers.KnownLosses,
 	}, c.config.EventLog)
@@ -429,6 +436,6 @@ func (c *Cluster) newScrubber(snapshot *orchestrator.Snapshot) *scrub.Scrubber {
 		Health: c.health, Guard: c.nodes.Guard, Comparer: c.comparer, Log: c.log.With("part", scrub.Name),
 		Interval: func() time.Duration { return c.settings.Load().VerifyInterval },
 		State:    func() State { return snapshot.View().State },
-		Reports:  func() []Report { return snapshot.View().Reports },
+		Reports:  snapshot.Reports,
 	}
 }

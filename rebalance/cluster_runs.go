@@ -2,6 +2,7 @@ package rebalance
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"iter"
 	"time"
@@ -103,7 +104,7 @@ func (c *Cluster) Run(id string) *Run { return (*Run)(c.control.Run(id)) }
 // from before the cluster was opened. A report may appear here before [Cluster.State] shows that
 // its rebalance is over.
 func (c *Cluster) Reports(ctx context.Context) ([]Report, error) {
-	return ask(ctx, c, c.control.Reports)
+	return ask(ctx, c, c.reports.All)
 }
 
 // Report returns the report of the rebalance with the given ID, if it is among those that
@@ -178,7 +179,7 @@ func (c *Cluster) setMaintenance(ctx context.Context, next Maintenance) error {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), c.limits.Query)
 	defer cancel()
 	defer c.fences.Announce(ctx)
-	return c.control.MaintenanceChanged(ctx)
+	return errors.Join(c.maintenance.Announce(ctx), c.control.MaintenanceChanged(ctx))
 }
 
 // Maintenance returns the current maintenance window, or nil if there is none.

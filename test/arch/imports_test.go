@@ -37,8 +37,8 @@ var layers = [][]string{
 	// Work on one node, or on one bucket.
 	{"~enginecmd", "~capacity", "~guardrail", "~mirror", "~progress", "~repair"},
 	{"~bucketworker", "~compaction", "~publish", "~remote/engine"},
-	{"~catalog", "~erase", "~remote"},
-	{"~nodes", "~remote/nodeagent", "~users"},
+	{"~catalog", "~erase", "~maintenance", "~remote"},
+	{"~nodes", "~remote/nodeagent", "~reports", "~users"},
 
 	// Work on the whole cluster.
 	{"~cache", "~comparison", "~failover", "~fence", "~janitor", "~planner", "~scrub"},

@@ -32,6 +32,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 	"github.com/shearpin/shearpin/rebalance/internal/health"
+	"github.com/shearpin/shearpin/rebalance/internal/maintenance"
 	"github.com/shearpin/shearpin/rebalance/internal/nodes"
 	"github.com/shearpin/shearpin/rebalance/internal/remote"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/wire"
@@ -57,7 +58,7 @@ const (
 type Keeper struct {
 	Members     *catalog.Members
 	Buckets     *catalog.Buckets
-	Maintenance *catalog.MaintenanceWindow
+	Maintenance *maintenance.Window
 	// AutoFailover returns the settings that are in force.
 	AutoFailover func() cluster.AutoFailoverSettings
 	// Shared means that several managers share the store, which elects the leader.

@@ -19,6 +19,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/fence"
 	"github.com/shearpin/shearpin/rebalance/internal/health"
 	"github.com/shearpin/shearpin/rebalance/internal/janitor"
+	"github.com/shearpin/shearpin/rebalance/internal/maintenance"
 	"github.com/shearpin/shearpin/rebalance/internal/nodeadmin"
 	"github.com/shearpin/shearpin/rebalance/internal/nodes"
 	"github.com/shearpin/shearpin/rebalance/internal/orchestrator"
@@ -39,7 +40,7 @@ type Parts struct {
 
 	Members     *catalog.Members
 	Buckets     *catalog.Buckets
-	Maintenance *catalog.MaintenanceWindow
+	Maintenance *maintenance.Window
 	Commanded   *catalog.Cached[catalog.CommandedAutoFailover]
 	// Shared means that several managers share the store, which elects the leader.
 	Shared bool

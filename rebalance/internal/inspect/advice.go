@@ -394,7 +394,7 @@ func (in *Inspector) adviceForStoppedFailover(ctx context.Context, returns []clu
 	if len(nodes) == 0 || len(l.Emptying())+len(returns) > 0 {
 		return nil, nil
 	}
-	reports, err := in.Orchestrator.Reports(ctx)
+	reports, err := in.Reports.All(ctx)
 	if err != nil {
 		return nil, err
 	}

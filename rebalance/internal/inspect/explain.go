@@ -59,7 +59,7 @@ func (in *Inspector) Explain(ctx context.Context, bucket string, vb uint16) (*cl
 		return nil, err
 	}
 	facts.problems = problems.Of(status, time.Now())
-	if reports, err := in.Orchestrator.Reports(ctx); err == nil { // including reports from before the manager started
+	if reports, err := in.Reports.All(ctx); err == nil { // including reports from before the manager started
 		facts.manager.Reports = reports
 	}
 	for _, node := range names {

@@ -85,8 +85,10 @@ type Parts struct {
 
 	Orchestrator interface {
 		HasAddedBack(ctx context.Context, doc store.BucketDoc) bool
-		LastReport(ctx context.Context) (*cluster.Report, error)
-		Reports(ctx context.Context) ([]cluster.Report, error)
+	}
+	Reports interface {
+		Last(ctx context.Context) (*cluster.Report, error)
+		All(ctx context.Context) ([]cluster.Report, error)
 	}
 	AutoFailover interface {
 		Status() cluster.AutoFailover

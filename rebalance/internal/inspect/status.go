@@ -77,7 +77,7 @@ func (in *Inspector) ReadStatus(ctx context.Context, withForecast bool) (cluster
 	if status.UnknownBuckets, err = in.UnknownBuckets(ctx); err != nil {
 		return status, err
 	}
-	if status.LastReport, err = in.Orchestrator.LastReport(ctx); err != nil {
+	if status.LastReport, err = in.Reports.Last(ctx); err != nil {
 		return status, err
 	}
 	docs, err := in.Buckets.List(ctx)

@@ -16,6 +16,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/erase"
 	"github.com/shearpin/shearpin/rebalance/internal/guardrail"
 	"github.com/shearpin/shearpin/rebalance/internal/health"
+	"github.com/shearpin/shearpin/rebalance/internal/maintenance"
 	"github.com/shearpin/shearpin/rebalance/internal/mirror"
 	"github.com/shearpin/shearpin/rebalance/internal/nodes"
 	"github.com/shearpin/shearpin/rebalance/internal/publish"
@@ -61,7 +62,7 @@ type Parts struct {
 	Events    *actors.Bus[cluster.Event]
 	// Maintenance tells whether a maintenance window is open. The janitor postpones the reloading
 	// of buckets until the window has ended.
-	Maintenance *catalog.MaintenanceWindow
+	Maintenance *maintenance.Window
 	// LiftFences is as in [repair.Env].
 	LiftFences func(ctx context.Context, bucket string, nodes []string) (asked []string, err error)
 	// Polls enables the periodic polls that check whether replicas keep up, independently of the

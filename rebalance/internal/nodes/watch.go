@@ -13,9 +13,9 @@ import (
 	"github.com/shearpin/shearpin/actors/task"
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance/cluster"
-	"github.com/shearpin/shearpin/rebalance/internal/catalog"
 	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
+	"github.com/shearpin/shearpin/rebalance/internal/maintenance"
 	"github.com/shearpin/shearpin/rebalance/internal/publish"
 	"github.com/shearpin/shearpin/rebalance/internal/stall"
 	"github.com/shearpin/shearpin/rebalance/internal/util/timing"
@@ -44,7 +44,7 @@ func (c *Creator) PushSettings(bucket, node string) { c.toWatcher(editMissed{buc
 
 // Watcher returns the process that watches the nodes.
 func (n *Nodes) Watcher(
-	p *publish.Publisher, m *catalog.MaintenanceWindow, back func(node string), returned *actors.Bus[NodeReturned],
+	p *publish.Publisher, m *maintenance.Window, back func(node string), returned *actors.Bus[NodeReturned],
 ) actors.Process {
 	return &watcher{
 		buckets: n.Buckets, guard: n.Guard, staleness: n.Staleness, creator: n.Creator,
@@ -74,7 +74,7 @@ type watcher struct {
 	publisher *publish.Publisher
 	// maintenance says whether a maintenance window is open. During a window, the watcher doesn't
 	// recreate the buckets of restarted engines.
-	maintenance *catalog.MaintenanceWindow
+	maintenance *maintenance.Window
 	// back is called when a node can be reached again, so that everything that is waiting to
 	// reconnect to that node retries at once.
 	back     func(node string)

@@ -41,11 +41,6 @@ type orchestrator struct {
 	// manager is continuing. It is cleared when the continued rebalance ends, or when this manager
 	// gives up on continuing it.
 	inherited string
-
-	// window is the open maintenance window, if any, and maintenanceTimer identifies the current
-	// timer for its end.
-	window           *cluster.Maintenance
-	maintenanceTimer int
 }
 
 // Name is the name under which the orchestrator's process is registered.
@@ -85,10 +80,8 @@ type (
 	replicationsCrashed struct{}
 	// nodeMoved means that a node has got a new address.
 	nodeMoved struct{ to cluster.Node }
-	// maintenanceChanged means that a maintenance window was opened, changed or closed.
-	// maintenanceDue means that it may have expired.
+	// maintenanceChanged means that a maintenance window may have opened or ended.
 	maintenanceChanged struct{}
-	maintenanceDue     struct{ timer int }
 )
 
 // Init starts the workers of all buckets in the store, and then the janitor.
@@ -130,7 +123,7 @@ func (o *orchestrator) Init(c *actors.Context) error {
 	}
 	o.ReplicationEvents.Forward(c.Self(), func(e dcp.Event) any { return replicationChanged{e} })
 	o.janitorTimer = c.SendAfter(o.Settings.Load().JanitorInterval, janitorTick{})
-	o.updateMaintenance(c)
+	o.followMaintenance(c)
 	o.perform(c, o.machine.handleStart(interrupted))
 	if next != nil {
 		o.resume(c, left, next)
@@ -161,7 +154,7 @@ func (o *orchestrator) HandleCall(c *actors.Context, from actors.From, msg any) 
 	case pendingRetryCall:
 		from.Reply(o.pendingRetry(c))
 	case maintenanceChanged:
-		o.updateMaintenance(c)
+		o.followMaintenance(c)
 		from.Reply(nil)
 	case cancelRetryCall:
 		o.performRetry(c, o.retry.cancel())
@@ -302,10 +295,8 @@ func (o *orchestrator) HandleInfo(c *actors.Context, msg any) error {
 		o.performRetry(c, o.retry.handleCheck(m.check, m.err))
 	case retryDue:
 		o.performRetry(c, o.retry.handleDue(m.timer))
-	case maintenanceDue:
-		if m.timer == o.maintenanceTimer {
-			o.updateMaintenance(c)
-		}
+	case maintenanceChanged:
+		o.followMaintenance(c)
 	case stopOverdue:
 		o.perform(c, o.machine.stopOverdue(m.run))
 	case ttlsModified:
@@ -372,36 +363,11 @@ func IsReaddressed(from, to cluster.Node) bool {
 	return from.Addr != to.Addr || from.Agent != to.Agent || from.SystemPort != to.SystemPort
 }
 
-// maintenanceInterval is how often to check whether a maintenance window has ended. A single long
-// timer would fire late if the host was suspended meanwhile.
-const maintenanceInterval = time.Minute
-
-// updateMaintenance handles the opening, change or end of a maintenance window.
-func (o *orchestrator) updateMaintenance(c *actors.Context) {
-	before, now := o.window, o.Maintenance.Now()
-	o.window = now
-	o.maintenanceTimer++
-	if now != nil {
-		c.SendAfter(min(time.Until(now.Until), maintenanceInterval), maintenanceDue{o.maintenanceTimer})
-	}
-	switch {
-	case now == before:
-	case now != nil:
-		o.log.Warn("maintenance_started", "until", now.Until, "who", now.Who, "reason", now.Reason)
-		o.Events.Publish(cluster.MaintenanceStarted{Maintenance: *now})
-		o.perform(c, o.machine.setMaintenance(true))
-		o.performRetry(c, o.retry.setMaintenance(true))
-	default:
-		o.log.Info("maintenance_ended")
-		c.Go(func(ctx context.Context) any {
-			if err := o.Maintenance.Expire(ctx, before); err != nil {
-				o.log.Warn("maintenance_not_saved", "err", err)
-			}
-			return nil
-		})
-		o.Events.Publish(cluster.MaintenanceEnded{At: c.Clock().Now()})
-		o.perform(c, o.machine.setMaintenance(false))
-		o.performRetry(c, o.retry.setMaintenance(false))
+// followMaintenance tells the machines if a maintenance window has opened or ended.
+func (o *orchestrator) followMaintenance(c *actors.Context) {
+	if isOpen := o.InMaintenance(); isOpen != o.machine.inMaintenance {
+		o.perform(c, o.machine.setMaintenance(isOpen))
+		o.performRetry(c, o.retry.setMaintenance(isOpen))
 	}
 }
 
@@ -481,7 +447,8 @@ func (o *orchestrator) startRebalance(c *actors.Context) {
 	started := cluster.RebalanceStarted{ID: run.id, RetryOf: run.retryOf, At: run.started, Who: run.order.Who, Reason: run.order.Reason}
 	o.Runs.Publish(RunEvent{run.kind, started})
 	o.Events.Publish(started)
-	pid, err := c.StartLink(rebalancer.New(o.Rebalances, run.id, run.order, c.Self(), run.state), actors.WithKind("rebalancer"))
+	process := rebalancer.New(o.Rebalances, o.records, run.id, run.order, c.Self(), run.state)
+	pid, err := c.StartLink(process, actors.WithKind("rebalancer"))
 	if err != nil {
 		o.handleRebalancerDied(c, err)
 		return

@@ -1,7 +1,6 @@
 package orchestrator
 
 import (
-	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -9,7 +8,6 @@ import (
 	"maps"
 	"slices"
 	"strings"
-	"sync/atomic"
 	"time"
 
 	"github.com/shearpin/shearpin/actors/task"
@@ -19,25 +17,16 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/progress"
 	"github.com/shearpin/shearpin/rebalance/internal/rebalancer"
 	"github.com/shearpin/shearpin/rebalance/internal/record"
-	"github.com/shearpin/shearpin/rebalance/internal/util/errdata"
 	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// The store keeps the reports of the last rebalances. While a rebalance is running, the store also
-// has a record of it. If the orchestrator finds such a record when it starts, the previous
-// orchestrator must have stopped in the middle of that rebalance. The record is then turned into a
-// report.
+// While a rebalance is running, the store has a record of it. If the orchestrator finds such a
+// record when it starts, the previous orchestrator must have stopped in the middle of that
+// rebalance. The record is then turned into a report.
 
 const recordSchema = 1
-
-// storedReport is a report together with its error, which the report's own JSON omits.
-type storedReport struct {
-	Schema int            `json:"schema"`
-	Report cluster.Report `json:"report"`
-	Err    *errdata.Data  `json:"err,omitempty"`
-}
 
 // runningRecord is the record of a running rebalance, with its report so far.
 type runningRecord struct {
@@ -49,17 +38,12 @@ type runningRecord struct {
 	Unfinished *unfinishedRebalance `json:"unfinished,omitempty"`
 }
 
-// reportKey returns the store key of a report. Keys sort by the time at which the rebalance began.
-func reportKey(r cluster.Report) record.Key {
-	return record.Reports.Of(fmt.Sprintf("%020d-%s", r.Started.UnixNano(), r.ID))
-}
-
-// records manages the stored reports and the record of the running rebalance. Reports are saved in
-// the background, so that no process waits for a disk, and saving continues if a process ends.
+// records manages the record of the running rebalance, and replaces it with the report in the end.
+// It does that in the background, so that no process waits for a disk, and saving continues if a
+// process ends.
 type records struct {
 	*Parts
-	saving     task.Group
-	lastStored atomic.Pointer[reportSummary]
+	saving task.Group
 }
 
 // save stores a report and deletes the record of the running rebalance, in the background.
@@ -83,100 +67,10 @@ func (r *records) save(report cluster.Report, then func()) {
 
 // saveEnd saves the report of a rebalance that will not be continued.
 func (r *records) saveEnd(ctx context.Context, report cluster.Report) error {
-	if err := r.saveReport(ctx, report); err != nil {
+	if err := r.Reports.Save(ctx, report); err != nil {
 		return err
 	}
 	return r.clearRunning(ctx, report.ID)
-}
-
-// saveReport stores a report, omitting the individual moves if there are too many for the store. A
-// shortened report is better than none: without a report, the next manager would assume that the
-// rebalance was interrupted.
-func (r *records) saveReport(ctx context.Context, report cluster.Report) error {
-	put := func(report cluster.Report) error {
-		stored := storedReport{Schema: recordSchema, Report: report, Err: catalog.Errors.Encode(report.Err)}
-		return record.At[storedReport](r.Store, reportKey(report)).Save(ctx, stored)
-	}
-	err := put(report)
-	if errors.Is(err, store.ErrTooLarge) {
-		err = put(progress.WithoutMoves(report))
-	}
-	if err != nil {
-		return err
-	}
-	entries, err := r.storedReports(ctx)
-	if err != nil {
-		return err
-	}
-	for _, old := range entries[:max(len(entries)-maxReports, 0)] {
-		if err := r.Store.Delete(ctx, old.Key, old.Revision); err != nil && !errors.Is(err, store.ErrConflict) {
-			return err
-		}
-	}
-	return nil
-}
-
-// storedReports returns the stored reports, oldest first. It sorts them by their revision in the
-// store, because their timestamps may come from different managers' clocks.
-func (r *records) storedReports(ctx context.Context) ([]store.Entry, error) {
-	entries, err := r.Store.List(ctx, record.Reports.Prefix())
-	slices.SortStableFunc(entries, func(a, b store.Entry) int { return cmp.Compare(a.Revision, b.Revision) })
-	return entries, err
-}
-
-// reports returns the most recent reports, newest first. It combines those that this process has in
-// memory with those in the store. It skips stored reports that can't be decoded.
-func (r *records) reports(ctx context.Context) ([]cluster.Report, error) {
-	reports := r.Snapshot.View().Reports
-	entries, err := r.storedReports(ctx)
-	if err != nil {
-		return nil, err
-	}
-	for _, entry := range slices.Backward(entries) {
-		report, ok := decodeReport(entry)
-		if ok && !slices.ContainsFunc(reports, func(r cluster.Report) bool { return r.ID == report.ID }) {
-			reports = append(reports, report)
-		}
-	}
-	return reports[:min(len(reports), maxReports)], nil
-}
-
-func decodeReport(entry store.Entry) (_ cluster.Report, ok bool) {
-	stored, err := record.Decode[storedReport](entry.Key, entry.Value)
-	if err != nil || stored.Schema != recordSchema {
-		return cluster.Report{}, false
-	}
-	stored.Report.Err = catalog.Errors.Decode(stored.Err)
-	return stored.Report, true
-}
-
-// reportSummary is a stored report without its moves.
-type reportSummary struct {
-	revision uint64
-	report   cluster.Report
-}
-
-// lastReport returns the newest report without its moves, or nil. Every status needs it, and a
-// report may have megabytes, so it is decoded at most once.
-func (r *records) lastReport(ctx context.Context) (*cluster.Report, error) {
-	if own := r.Snapshot.View().Reports; len(own) > 0 {
-		return new(progress.WithoutMoves(own[0])), nil
-	}
-	entries, err := r.storedReports(ctx)
-	if err != nil {
-		return nil, err
-	}
-	for _, entry := range slices.Backward(entries) {
-		if known := r.lastStored.Load(); known != nil && known.revision == entry.Revision {
-			return new(known.report), nil
-		}
-		if report, ok := decodeReport(entry); ok {
-			report = progress.WithoutMoves(report)
-			r.lastStored.Store(&reportSummary{entry.Revision, report})
-			return &report, nil
-		}
-	}
-	return nil, nil
 }
 
 // saveRunning writes the record of a running rebalance. The last parameter is the state that
@@ -308,7 +202,7 @@ func (r *records) interruptedReport(ctx context.Context, now time.Time) (_ runni
 	if err != nil {
 		return runningRecord{}, false, err
 	}
-	known, err := r.reports(ctx)
+	known, err := r.Reports.All(ctx)
 	if err != nil {
 		return runningRecord{}, false, err
 	}
@@ -365,7 +259,7 @@ func (r *records) interruptedReport(ctx context.Context, now time.Time) (_ runni
 	if err := r.saveRunning(ctx, running.Kind, running.Report, next); err != nil {
 		return runningRecord{}, false, err
 	}
-	return runningRecord{Report: report, Kind: running.Kind, Unfinished: next}, true, r.saveReport(ctx, report)
+	return runningRecord{Report: report, Kind: running.Kind, Unfinished: next}, true, r.Reports.Save(ctx, report)
 }
 
 // chainsLeft returns the map that a rebalance was moving a bucket to, and how many chains still

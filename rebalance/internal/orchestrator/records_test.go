@@ -11,7 +11,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
 	"github.com/shearpin/shearpin/rebalance/internal/rebalancer"
-	"github.com/shearpin/shearpin/rebalance/internal/record"
+	"github.com/shearpin/shearpin/rebalance/internal/reports"
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/test/support/wiretest"
 )
@@ -23,9 +23,10 @@ func recordsIn(t *testing.T) *records {
 	t.Cleanup(func() { assert.NoError(t, kept.Close()) })
 	buckets, err := store.NewBuckets(t.Context(), kept)
 	require.NoError(t, err)
+	snapshot := NewSnapshot()
 	return &records{Parts: &Parts{
 		Store: kept, Buckets: &catalog.Buckets{Buckets: buckets}, Members: catalog.NewMembers(cluster.Config{Store: kept}),
-		Snapshot: NewSnapshot(), Resumes: func() bool { return false },
+		Snapshot: snapshot, Reports: &reports.Archive{Store: kept, Recent: snapshot.Reports}, Resumes: func() bool { return false },
 	}}
 }
 
@@ -34,7 +35,7 @@ func recordsIn(t *testing.T) *records {
 func TestAStaleRecordDoesNotHideAnInterruptedRebalance(t *testing.T) {
 	r := recordsIn(t)
 	before := cluster.Report{ID: "r1", Outcome: cluster.Complete, Started: time.Now()}
-	require.NoError(t, r.saveReport(t.Context(), before))
+	require.NoError(t, r.Reports.Save(t.Context(), before))
 	require.NoError(t, r.saveRunning(t.Context(), rebalancer.Rebalance, before, nil))
 	next := newRun(nil, nil)
 	next.started = time.Now()
@@ -99,25 +100,6 @@ func TestAnInterruptedRetryNamesTheFirstRebalance(t *testing.T) {
 	assert.Equal(t, "r1", record.Report.RetryOf)
 }
 
-func TestTheLastReportFollowsTheStoreAndIsDecodedOnce(t *testing.T) {
-	r := recordsIn(t)
-	last := func() *cluster.Report {
-		report, err := r.lastReport(t.Context())
-		require.NoError(t, err)
-		return report
-	}
-	assert.Nil(t, last())
-	for _, id := range []string{"r1", "r2"} {
-		buckets := []cluster.BucketReport{{Name: "b", VBuckets: make([]cluster.VBucketReport, 20)}}
-		require.NoError(t, r.saveEnd(t.Context(), cluster.Report{ID: id, Buckets: buckets}))
-		require.NoError(t, record.At[[]byte](r.Store, record.Reports.Of("damaged")).Save(t.Context(), []byte("{")))
-		first := last()
-		assert.Equal(t, id, first.ID)
-		assert.Empty(t, first.Buckets[0].VBuckets)
-		assert.Same(t, &first.Buckets[0], &last().Buckets[0])
-	}
-}
-
 // smallStore refuses values of more than 1000 bytes.
 type smallStore struct{ store.Store }
 
@@ -126,20 +108,6 @@ func (s smallStore) CompareAndSet(ctx context.Context, key string, value []byte,
 		return 0, store.ErrTooLarge
 	}
 	return s.Store.CompareAndSet(ctx, key, value, expected)
-}
-
-func TestOversizedReportIsStoredWithoutMoves(t *testing.T) {
-	r := recordsIn(t)
-	r.Store = smallStore{r.Store}
-	report := cluster.Report{
-		ID: "r1", Buckets: []cluster.BucketReport{{Name: "b", Omitted: 1, VBuckets: make([]cluster.VBucketReport, 20)}},
-	}
-	require.NoError(t, r.saveEnd(t.Context(), report))
-	kept, err := r.reports(t.Context())
-	require.NoError(t, err)
-	require.Len(t, kept, 1)
-	assert.Equal(t, 21, kept[0].Buckets[0].Omitted)
-	assert.Len(t, report.Buckets[0].VBuckets, 20, "the caller's report is unchanged")
 }
 
 // The record is rewritten for each bucket. If it grew with the moves, it would outgrow etcd's

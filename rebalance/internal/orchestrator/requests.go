@@ -1,7 +1,7 @@
 // Package orchestrator decides which of the operations that change a cluster may run at the same
 // time. Only one rebalance, failover or change of members runs at a time, and the janitor repairs
-// the cluster in between. The package also keeps records of rebalances in the store, so that the
-// next manager can report or continue a rebalance that was interrupted.
+// the cluster in between. The package also keeps a record of the running rebalance in the store, so
+// that the next manager can report or continue it if it is interrupted.
 //
 // Other packages ask for their turn through [Control]. The decisions are made by
 // [orchestratorMachine], and the orchestrator's process carries them out.
@@ -25,6 +25,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/nodes"
 	"github.com/shearpin/shearpin/rebalance/internal/planner"
 	"github.com/shearpin/shearpin/rebalance/internal/rebalancer"
+	"github.com/shearpin/shearpin/rebalance/internal/reports"
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/supervisor"
@@ -56,14 +57,16 @@ type Parts struct {
 	ReplicationEvents *actors.Bus[dcp.Event]
 	NodesChanged      *actors.Bus[cluster.NodeChanged]
 
-	// Rebalances is passed to each rebalance. [New] sets its Records.
+	// Rebalances is passed to each rebalance.
 	Rebalances    *rebalancer.Parts
 	Planner       *planner.Planner
 	Janitor       *janitor.Janitor
 	Failovers     *failover.Failovers
-	Maintenance   *catalog.MaintenanceWindow
 	NodesReturned *actors.Bus[nodes.NodeReturned]
 	Snapshot      *Snapshot
+	Reports       *reports.Archive
+	// InMaintenance reports whether a maintenance window is open.
+	InMaintenance func() bool
 	// Resumes reports whether the next manager continues a rebalance that this one leaves behind.
 	Resumes func() bool
 	// ClosedError adds [cluster.ErrClosed] to an error if the cluster has been closed.
@@ -86,11 +89,9 @@ type Control struct {
 
 // New returns the control of a cluster. Its process must be started separately.
 func New(parts *Parts) *Control {
-	c := &Control{
+	return &Control{
 		Parts: parts, Runs: actors.NewBus[RunEvent](), log: parts.Log.With("part", "orchestrator"), records: &records{Parts: parts},
 	}
-	parts.Rebalances.Records = c.records
-	return c
 }
 
 // Child describes the orchestrator process, which serialises the requests.
@@ -163,6 +164,9 @@ func (c *Control) SettingsChanged(ctx context.Context) error { return c.call(ctx
 func (c *Control) MaintenanceChanged(ctx context.Context) error {
 	return c.call(ctx, maintenanceChanged{})
 }
+
+// MaintenanceEnded is like [Control.MaintenanceChanged], but doesn't wait.
+func (c *Control) MaintenanceEnded() { c.orchestrator().Send(maintenanceChanged{}) }
 
 // Begin starts a rebalance that has been checked. The requester and the reason come from the
 // [cluster.Origin] in ctx, and default to those in the [rebalancer.Order].
@@ -284,14 +288,4 @@ func (c *Control) Run(id string) *Run {
 		}
 	}
 	return again
-}
-
-// Reports implements Cluster.Reports.
-func (c *Control) Reports(ctx context.Context) ([]cluster.Report, error) {
-	return c.records.reports(ctx)
-}
-
-// LastReport returns the newest report without its moves, or nil if there is none.
-func (c *Control) LastReport(ctx context.Context) (*cluster.Report, error) {
-	return c.records.lastReport(ctx)
 }

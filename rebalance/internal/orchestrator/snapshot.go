@@ -7,6 +7,7 @@ import (
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/rebalancer"
+	"github.com/shearpin/shearpin/rebalance/internal/reports"
 )
 
 // Snapshot is the orchestrator's published state: what it is doing, the handles of rebalances, and
@@ -34,10 +35,6 @@ type Repair struct {
 	Bucket cluster.JanitorBucketReport
 }
 
-// maxReports is how many reports are kept, both in a [Snapshot] and in the store. A Snapshot also
-// keeps that many rebalances besides the newest one.
-const maxReports = 5
-
 // NewSnapshot returns the snapshot of a manager that has just started.
 func NewSnapshot() *Snapshot { return &Snapshot{state: cluster.Idle, janitorRuns: map[string]Repair{}} }
 
@@ -61,7 +58,7 @@ func (s *Snapshot) addRun(run *Run) {
 	defer s.mu.Unlock()
 	s.current = run
 	s.runs = slices.Insert(s.runs, 0, run)
-	s.runs = s.runs[:min(len(s.runs), maxReports+1)]
+	s.runs = s.runs[:min(len(s.runs), reports.Kept+1)]
 }
 
 // addReport adds a report. From then on the report can be read, even if the store hangs. The
@@ -74,7 +71,7 @@ func (s *Snapshot) addReport(report cluster.Report) {
 	}
 	s.reports = slices.DeleteFunc(s.reports, func(r cluster.Report) bool { return r.ID == report.ID })
 	s.reports = slices.Insert(s.reports, 0, report)
-	s.reports = s.reports[:min(len(s.reports), maxReports)]
+	s.reports = s.reports[:min(len(s.reports), reports.Kept)]
 }
 
 // reset records that a new orchestrator has started: no rebalance is running, and no
@@ -141,6 +138,13 @@ func (s *Snapshot) View() View {
 		view.Running = &Running{ID: run.id, Kind: run.kind, Origin: run.origin, Progress: run.state.View().Progress, Keep: run.state.Keep}
 	}
 	return view
+}
+
+// Reports returns the most recent reports, newest first.
+func (s *Snapshot) Reports() []cluster.Report {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return slices.Clone(s.reports)
 }
 
 // currentRun returns the handle on the current rebalance, nil if there is none.

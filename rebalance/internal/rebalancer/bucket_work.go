@@ -532,14 +532,14 @@ func (p *Parts) CanSpare(config cluster.BucketConfig, node string) bool {
 
 // recordPlan records how many moves the bucket needs, so that the next manager can tell how many
 // were done.
-func (w *bucketWork) recordPlan(ctx context.Context, report cluster.Report) {
+func (w *bucketWork) recordPlan(ctx context.Context, records Records, report cluster.Report) {
 	report.Buckets = slices.Clone(report.Buckets)
 	b := &report.Buckets[len(report.Buckets)-1]
 	b.Epoch = w.token.Epoch
 	b.MovesPlanned = len(w.plans)
 	b.Evicts = w.evicts
 	report.MovesPlanned += b.MovesPlanned
-	if err := w.Records.Update(ctx, report); err != nil {
+	if err := records.Update(ctx, report); err != nil {
 		w.Log.With("part", "rebalancer", "rebalance_id", report.ID, "bucket", w.name).Info("account_not_saved", "err", err)
 	}
 }

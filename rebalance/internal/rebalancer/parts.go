@@ -38,7 +38,6 @@ type Parts struct {
 	Planner           *planner.Planner
 	Janitor           Janitor
 	Compactor         *compaction.Compactor
-	Records           Records
 	Events            *actors.Bus[cluster.Event]
 	ReplicationEvents *actors.Bus[dcp.Event]
 	NodesChanged      *actors.Bus[cluster.NodeChanged]
@@ -120,7 +119,7 @@ type (
 
 // New returns the process of a rebalance. It publishes its progress in state, and sends [Ended] to
 // parent when it is over.
-func New(parts *Parts, id string, order Order, parent *actors.PID, state *RunState) actors.Process {
+func New(parts *Parts, records Records, id string, order Order, parent *actors.PID, state *RunState) actors.Process {
 	if order.Kind == Handover {
 		// A handover ignores the throttle, because it copies nothing, and has a deadline.
 		unthrottled := *parts
@@ -128,7 +127,7 @@ func New(parts *Parts, id string, order Order, parent *actors.PID, state *RunSta
 		unthrottled.Throttle.Store(new(cluster.Throttle))
 		parts = &unthrottled
 	}
-	r := &rebalancer{Tracker: NewTracker(parts, id, state), order: order, parent: parent, needed: parts.Needed}
+	r := &rebalancer{Tracker: NewTracker(parts, id, state), records: records, order: order, parent: parent, needed: parts.Needed}
 	r.report.Who, r.report.Reason = order.Who, order.Reason
 	return r
 }

@@ -20,8 +20,9 @@ import (
 type rebalancer struct {
 	actors.Base
 	*Tracker
-	order  Order
-	parent *actors.PID
+	records Records
+	order   Order
+	parent  *actors.PID
 
 	// pending are the buckets that have not begun, and current is the one in progress.
 	pending []string
@@ -119,7 +120,7 @@ func (r *rebalancer) handle(c *actors.Context, msg any) error {
 	case rebalanceBegin:
 		report := r.report
 		r.run(c, func(ctx context.Context) any {
-			names, report, err := r.recordStart(ctx, report, r.order)
+			names, report, err := r.recordStart(ctx, r.records, report, r.order)
 			return bucketsListed{names, report, r.readEarlier(ctx, r.order, names), err}
 		})
 	case bucketsListed:
@@ -238,7 +239,7 @@ func (r *rebalancer) prepare(c *actors.Context, name string) {
 			err = work.prepare(ctx)
 		}
 		if err == nil {
-			work.recordPlan(ctx, report)
+			work.recordPlan(ctx, r.records, report)
 		}
 		prepared := bucketPrepared{work: work, discarded: discarded, err: err}
 		if err == nil && work.order.Kind == Handover {
@@ -467,7 +468,7 @@ func (r *rebalancer) control(c *actors.Context, from actors.From, command Comman
 // recordStart chooses the buckets and nodes that take part in the rebalance, and writes to the
 // store that the rebalance is running. The rebalance changes nothing in the cluster until that
 // write is done.
-func (p *Parts) recordStart(ctx context.Context, report cluster.Report, order Order) ([]string, cluster.Report, error) {
+func (p *Parts) recordStart(ctx context.Context, records Records, report cluster.Report, order Order) ([]string, cluster.Report, error) {
 	names, err := p.Buckets.Choose(ctx, order.Buckets)
 	if order.Plan != nil {
 		names = planner.BucketNames(order.Plan)
@@ -511,5 +512,5 @@ func (p *Parts) recordStart(ctx context.Context, report cluster.Report, order Or
 	} else if order.Kind.Rebuilds() {
 		report.Type = cluster.RebuildType
 	}
-	return names, report, p.Records.Begin(ctx, order, report)
+	return names, report, records.Begin(ctx, order, report)
 }

@@ -26,6 +26,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
 	"github.com/shearpin/shearpin/rebalance/internal/health"
+	"github.com/shearpin/shearpin/rebalance/internal/maintenance"
 	"github.com/shearpin/shearpin/rebalance/internal/maxttl"
 	"github.com/shearpin/shearpin/rebalance/internal/nodes"
 	"github.com/shearpin/shearpin/rebalance/internal/record"
@@ -56,7 +57,7 @@ type Scrubber struct {
 	Store       store.Store
 	Buckets     *catalog.Buckets
 	Members     *catalog.Members
-	Maintenance *catalog.MaintenanceWindow
+	Maintenance *maintenance.Window
 	Health      *health.Monitor
 	Guard       *nodes.Guard
 	Log         *slog.Logger
