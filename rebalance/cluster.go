@@ -24,6 +24,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/comparison"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 	"github.com/shearpin/shearpin/rebalance/internal/fence"
+	"github.com/shearpin/shearpin/rebalance/internal/findings"
 	"github.com/shearpin/shearpin/rebalance/internal/guardrail"
 	"github.com/shearpin/shearpin/rebalance/internal/healing"
 	"github.com/shearpin/shearpin/rebalance/internal/health"
@@ -110,6 +111,7 @@ type Cluster struct {
 	guardrail   *guardrail.Guard
 	maintenance *maintenance.Window
 	reports     *reports.Archive
+	findings    *findings.Records
 	planner     *planner.Planner
 	janitor     *janitor.Janitor
 	control     *orchestrator.Control
@@ -186,10 +188,9 @@ func openCluster(ctx context.Context, config Config, sources *tlsSources) (*Clus
 	if err != nil {
 		return nil, errors.Join(err, (&Cluster{own: own}).closeStore())
 	}
-	c := newCluster(config, documents, (*Cluster).sockets)
-	c.nodes.Warmups.Total, c.janitor.TotalSave = given.Ready > 0, given.Apply > 0
-	c.owner, c.sources, c.janitor.DivergedFolder = &owner, sources, folder
-	c.own, c.leadership.Volatile = own, isVolatile
+	d := derived{isReadyGiven: given.Ready > 0, isApplyGiven: given.Apply > 0, divergedFolder: folder, isVolatile: isVolatile}
+	c := newCluster(config, d, documents, (*Cluster).sockets)
+	c.owner, c.sources, c.own = &owner, sources, own
 	port := &clientPort{c.config, c.buckets, c.publisher, c.nodes, c.users, c.bucketAdmin}
 	if c.management, err = port.open(ctx); err != nil {
 		return nil, errors.Join(err, c.system.Close(ctx), c.closeStore())
@@ -267,7 +268,10 @@ func (c *Cluster) tree() supervisor.Spec {
 				Children: append(c.publisher.Children(),
 					c.compactor.Child(),
 					worker(cache.Name, func() actors.Process {
-						return &cache.Process{Buckets: c.buckets.Buckets, Nodes: c.nodes, Log: c.log.With("part", cache.Name)}
+						return &cache.Process{
+							Buckets: c.buckets.Buckets, Creator: c.nodes.Creator, Guard: c.nodes.Guard, Health: c.health,
+							Log: c.log.With("part", cache.Name),
+						}
 					}),
 					worker(planner.ForecasterName, func() actors.Process {
 						return &planner.ForecastProcess{

@@ -185,7 +185,7 @@ func checkNewAddresses(ctx context.Context, config Config, documents *store.Buck
 	config.Name = ""
 	config.Metrics = nil
 	config.ActorSystem = nil
-	c := newCluster(config, documents, (*Cluster).sockets)
+	c := newCluster(config, derived{}, documents, (*Cluster).sockets)
 	c.members.Follow(doc, revision)
 	defer c.leadership.PendingWrites.Wait()
 	return errors.Join(c.refuseLiveEngines(ctx, moves), c.system.Close(ctx))

@@ -39,7 +39,7 @@ func (c *Cluster) memberAgents() map[string]mirror.Agent {
 func (c *Cluster) followRecords(ctx context.Context, keys []string) (err error) {
 	for _, key := range keys {
 		if bucket, ok := record.Findings.Name(key); ok {
-			c.buckets.Findings.Reload(bucket)
+			c.findings.Reload(bucket)
 		}
 	}
 	if slices.Contains(keys, record.Users.String()) {

@@ -50,25 +50,32 @@ import (
 
 // This file creates the parts of a cluster, and wires them together.
 
-// network is the type of a function that decides how the cluster connects to its KV nodes. It
-// returns options with Dial and Replicate filled in. Tests substitute their own implementation.
-type network func(c *Cluster) bucketworker.Options
+// links are a cluster's ways of connecting to its KV nodes. The options have Dial and Replicate
+// filled in. Without connect, the nodes' health isn't checked.
+type links struct {
+	bucketworker.Options
+	connect func(ctx context.Context, node string) (health.Connection, error)
+	lookups func(ctx context.Context, node string) string
+}
+
+// network returns a cluster's links. Tests substitute their own implementation.
+type network func(c *Cluster) links
 
 // sockets is the [network] implementation that uses real connections.
-func (c *Cluster) sockets() bucketworker.Options {
+func (c *Cluster) sockets() links {
 	addr := func(name string) string {
 		node, _ := c.members.Get(name)
 		return cmp.Or(node.Agent, node.Addr)
 	}
-	c.health.Connect = func(ctx context.Context, node string) (health.Connection, error) {
+	connect := func(ctx context.Context, node string) (health.Connection, error) {
 		connection, err := c.router.Listen(c.limits.Frozen)(ctx, node)
 		if err != nil {
 			return nil, cmp.Or(c.dialer.Unresolved(addr(node)), err)
 		}
 		return connection, nil
 	}
-	c.health.Lookups = func(ctx context.Context, node string) string { return c.dialer.Check(ctx, addr(node)) }
-	return bucketworker.Options{
+	lookups := func(ctx context.Context, node string) string { return c.dialer.Check(ctx, addr(node)) }
+	workers := bucketworker.Options{
 		Dial: c.connections.Dial(func(node string) (func() kv.Endpoint, bool) {
 			endpoint, ok := c.members.EndpointSource(node)
 			return func() kv.Endpoint {
@@ -93,11 +100,23 @@ func (c *Cluster) sockets() bucketworker.Options {
 			return child, manager, err
 		},
 	}
+	return links{workers, connect, lookups}
 }
 
 func (c *Cluster) isGone(node string) bool { return c.health.Node(node).Gone() }
 
-func newCluster(config Config, documents *store.Buckets, connect network) *Cluster {
+// derived is what [Open] works out from a configuration before its defaults are filled in.
+type derived struct {
+	// isReadyGiven and isApplyGiven say whether the user has set those [Limits].
+	isReadyGiven, isApplyGiven bool
+	divergedFolder             string
+	// isVolatile means that the store doesn't outlive the manager.
+	isVolatile bool
+}
+
+// newCluster creates each part with all its fields. Where two parts use each other, the earlier one
+// gets a function that looks the later one up when it is called.
+func newCluster(config Config, d derived, documents *store.Buckets, connect network) *Cluster {
 	dialer := resolve.New(config.Dial, config.LookupHost)
 	config.Dial = dialer.Dial
 	prefix := path.Join("shearpin", config.Name) + "/"
@@ -113,16 +132,18 @@ func newCluster(config Config, documents *store.Buckets, connect network) *Clust
 		supervisorEvents:  actors.NewBus[supervisor.Event](),
 		nodesReturned:     actors.NewBus[nodes.NodeReturned](),
 		nodesChanged:      actors.NewBus[NodeChanged](),
-		members:           catalog.NewMembers(config),
 		connections:       new(engineconn.Connections),
 	}
+	c.members = catalog.WatchMembers(config, func() { c.router.Remote.DirectoryChanged() })
 	c.events.Hear(func(e Event) { c.subscribers.Publish(deep.Copy(e)) })
 	c.subscribers.Hear(func(e Event) { actors.Publish(c.system, e) })
 	c.actorSystem.Store(config.ActorSystem)
 	c.followSecrets()
 	c.settings.Store(settings.Of(&config))
 	c.throttle.Store(&config.Throttle)
+	links := connect(c)
 	c.health = health.New(health.Options{
+		Connect: links.connect, Lookups: links.lookups,
 		Nodes:   func() []string { return settings.NamesOf(c.members.All()) },
 		Buckets: func(node string) []string { return c.router.Buckets(node) },
 		Heard:   func() map[string]time.Time { return c.router.Heard() },
@@ -134,10 +155,13 @@ func newCluster(config Config, documents *store.Buckets, connect network) *Clust
 		Former:      c.formerBuckets, Frozen: c.limits.Frozen, Log: config.Log,
 		Silent: func(node health.Node) error { return nodes.DownError(nodes.NodeStatus(node), nil) }, Changed: c.handleNodeChanged,
 	})
-	c.route(documents, connect(c))
+	c.leadership = &nodes.Leadership{
+		Log: config.Log, Buckets: documents, Manager: nodes.RandomHex(8), Supersede: config.Supersede, Volatile: d.isVolatile,
+	}
+	c.route(documents, links.Options)
 	c.mirror = c.newMirror(documents)
 	c.users = c.newUsers()
-	c.nodes = c.newNodes(documents)
+	c.nodes = c.newNodes(documents, d)
 	c.maintenance = &maintenance.Window{
 		System: c.system, Store: c.store, Events: c.events, Log: c.log.With("part", maintenance.Name),
 		Ended: func() { c.control.MaintenanceEnded() },
@@ -150,29 +174,23 @@ func newCluster(config Config, documents *store.Buckets, connect network) *Clust
 		Gone: c.isGone, Cluster: func() string { return c.nodes.Engines.Identity.Load().UUID },
 	})
 	c.buckets = &catalog.Buckets{Buckets: documents, Events: c.events, Publisher: c.publisher}
-	c.buckets.Findings = &findings.Records{Store: c.store, Log: c.log.With("part", scrub.Name)}
+	c.findings = &findings.Records{Store: c.store, Lose: c.lose, Log: c.log.With("part", scrub.Name)}
 	c.planner = &planner.Planner{
-		Members: c.members, Buckets: c.buckets, Workers: c.nodes.Workers, Seed: config.Seed, Log: c.log,
+		Members: c.members, Buckets: c.buckets, Findings: c.findings, Workers: c.nodes.Workers, Seed: config.Seed, Log: c.log,
 		Send: c.nodes.Guard.SendFor(nodes.Survey), Creator: c.nodes.Creator, Health: c.health, Settings: &c.settings,
 	}
 	snapshot := orchestrator.NewSnapshot()
 	c.reports = &reports.Archive{Store: c.store, Recent: snapshot.Reports}
 	c.fences = c.newFences()
-	c.janitor = c.newJanitor(snapshot)
-	c.buckets.Findings.Lose = c.janitor.Repairer.Lose
+	c.janitor = c.newJanitor(snapshot, d)
 	c.compactor = c.newCompactor(documents)
+	c.comparer = c.newComparer()
+	c.scrubber = c.newScrubber(snapshot)
 	c.control = c.newControl(snapshot)
 	c.bucketAdmin, c.nodeAdmin = c.newBucketAdmin(snapshot), c.newNodeAdmin()
-	c.control.ConfirmTTLs, c.control.RemoveNode = c.bucketAdmin.ConfirmTTLs, c.nodeAdmin.RemoveInTurn
 	c.autoFailover = c.newAutoFailover(snapshot)
 	c.clientCheck = c.newClientCheck()
 	c.inspector = c.newInspector(snapshot)
-	c.autoFailover.ClusterStatus = c.inspector.ReadStatus
-	c.comparer = c.newComparer()
-	c.scrubber = c.newScrubber(snapshot)
-	c.inspector.Comparison = c.scrubber.Status
-	c.inspector.FailingCompactions = c.compactor.Failing
-	c.control.Rebalances.ReadCopy = c.comparer.ReadCopy
 	return c
 }
 
@@ -207,9 +225,7 @@ func (c *Cluster) followSecrets() {
 // agent if it has one, and otherwise straight to its KV engine.
 func (c *Cluster) route(documents *store.Buckets, network bucketworker.Options) {
 	local := c.newWorkers(network)
-	c.leadership = &nodes.Leadership{Log: c.config.Log, Buckets: documents, Manager: nodes.RandomHex(8), Supersede: c.config.Supersede}
 	c.router = &nodes.Router{Members: c.members, Local: local, Remote: c.newRemote(documents, local)}
-	c.members.Changed = c.router.Remote.DirectoryChanged
 	c.guardrail = &guardrail.Guard{
 		Guarded: c.nodesWithoutAgents, Members: c.health.Nodes, Workers: local, Dial: network.Dial, Log: c.log.With("part", "guardrail"),
 	}
@@ -233,12 +249,12 @@ func (c *Cluster) nodesWithoutAgents() []string {
 	})
 }
 
-func (c *Cluster) newNodes(documents *store.Buckets) *nodes.Nodes {
+func (c *Cluster) newNodes(documents *store.Buckets, d derived) *nodes.Nodes {
 	return nodes.New(nodes.Options{
 		System: c.system, Members: c.members, Buckets: documents, Store: c.store,
-		Name: c.config.Name, Router: c.router, Leadership: c.leadership, Mirror: c.mirror,
+		Name: c.config.Name, Router: c.router, Agents: c.router.Remote, Leadership: c.leadership, Mirror: c.mirror,
 		Health: c.health, DialLiveness: c.commands.DialLiveness, HangUp: c.commands.Directly.Forget,
-		ListLocks: new(enginecmd.KeyedLock), Limits: c.limits, Log: c.log,
+		ListLocks: new(enginecmd.KeyedLock), Limits: c.limits, TotalWarmup: d.isReadyGiven, Log: c.log,
 		BeforeClients: c.users.BeforeClients, BeforeLoad: c.users.BeforeLoad,
 		NodeList: func(ctx context.Context) ([]byte, error) { return c.publisher.Config(ctx, publish.NodeList) },
 		Refused:  func(bucket, node string, asked time.Time) { c.janitor.Repairer.Refused(bucket, node, asked) },
@@ -248,11 +264,13 @@ func (c *Cluster) newNodes(documents *store.Buckets) *nodes.Nodes {
 		Save: func(ctx context.Context, node string, what workercmd.Save) error {
 			return c.janitor.Saver.Save(ctx, node, what)
 		},
-		Losing: func(ctx context.Context, doc store.BucketDoc, loss PossibleLoss) error {
-			return c.janitor.Repairer.Lose(ctx, doc, loss)
-		},
+		Losing:  c.lose,
 		Changed: func(bucket string) { c.buckets.Changed(bucket) },
 	}, c.commands.Send)
+}
+
+func (c *Cluster) lose(ctx context.Context, doc store.BucketDoc, loss PossibleLoss) error {
+	return c.janitor.Repairer.Lose(ctx, doc, loss)
 }
 
 // newWorkers returns the bucket workers in this process, for nodes without an agent.
@@ -327,14 +345,14 @@ func (c *Cluster) newCompactor(documents *store.Buckets) *compaction.Compactor {
 	})
 }
 
-func (c *Cluster) newJanitor(snapshot *orchestrator.Snapshot) *janitor.Janitor {
+func (c *Cluster) newJanitor(snapshot *orchestrator.Snapshot, d derived) *janitor.Janitor {
 	n := c.nodes
 	return janitor.New(&janitor.Parts{
 		System: c.system, Limits: c.limits, Log: c.log, Members: c.members,
-		Buckets: c.buckets, Store: c.store,
+		Buckets: c.buckets, Findings: c.findings, Store: c.store, DivergedFolder: d.divergedFolder, TotalSave: d.isApplyGiven,
 		Staleness: n.Staleness, Workers: n.Workers, Creator: n.Creator,
 		Demoter: n.Demoter, Engines: n.Engines, Eraser: n.Eraser, Router: c.router, Mirror: c.mirror, Unknown: n.Unknown,
-		Retirer: n.Retirer, Guard: n.Guard, Health: c.health, Needed: n.Needed(c.nodesChanged),
+		Agents: c.router.Remote, Retirer: n.Retirer, Guard: n.Guard, Health: c.health, Needed: n.Needed(c.nodesChanged),
 		Publisher: c.publisher, Events: c.events, Ended: snapshot.JanitorEnded, Maintenance: c.maintenance,
 		Guardrail: c.guardrail, LiftFences: c.fences.LiftOn,
 		Polls: c.health.Connect != nil, // scripted networks expect only the requests that their tests cause
@@ -350,16 +368,21 @@ func (c *Cluster) newControl(snapshot *orchestrator.Snapshot) *orchestrator.Cont
 		Events: c.events, ReplicationEvents: c.replicationEvents, NodesChanged: c.nodesChanged, NodesReturned: c.nodesReturned,
 		Rebalances: &rebalancer.Parts{
 			Limits: c.limits, Log: c.log, Settings: &c.settings, Throttle: &c.throttle, Members: c.members, Buckets: c.buckets,
-			Workers: n.Workers, Router: c.router, Guard: n.Guard, Health: c.health, Needed: n.Needed(c.nodesChanged),
+			Workers: n.Workers, Creator: n.Creator, Router: c.router, Guard: n.Guard, Health: c.health, Needed: n.Needed(c.nodesChanged),
 			Planner: c.planner, Janitor: c.janitor, Compactor: c.compactor,
+			Findings: c.findings, Publisher: c.publisher, ReadCopy: c.comparer.ReadCopy,
 			Events: c.events, ReplicationEvents: c.replicationEvents, NodesChanged: c.nodesChanged,
 		},
 		Failovers: &failover.Failovers{
 			Limits: c.limits, Log: c.log, Members: c.members, Buckets: c.buckets, Guard: n.Guard, Router: c.router, Health: c.health,
-			Repairer: c.janitor.Repairer, Events: c.events, Automatic: actors.NewBus[FailoverEnded](),
+			Findings: c.findings, Repairer: c.janitor.Repairer, Events: c.events, Automatic: actors.NewBus[FailoverEnded](),
 		},
 		Planner: c.planner, Janitor: c.janitor, InMaintenance: c.maintenance.On, Reports: c.reports,
 		Snapshot: snapshot, Resumes: c.members.AllWithAgents, ClosedError: c.closedError,
+		ConfirmTTLs: func(ctx context.Context) bool { return c.bucketAdmin.ConfirmTTLs(ctx) },
+		RemoveNode: func(ctx context.Context, name string, removal Removal) error {
+			return c.nodeAdmin.RemoveInTurn(ctx, name, removal)
+		},
 	})
 }
 
@@ -371,7 +394,7 @@ func (c *Cluster) newBucketAdmin(snapshot *orchestrator.Snapshot) *bucketadmin.A
 		Staleness: n.Staleness, Workers: n.Workers, Creator: n.Creator, Durable: &n.Durable, Engines: n.Engines, Unknown: n.Unknown,
 		Guard: n.Guard, Eraser: n.Eraser, Mirror: c.mirror, NodeStatuses: n.NodeStatuses, RevokeRoles: c.users.RevokeBucket,
 		Rebalances: c.control.Rebalances, Planner: c.planner, Janitor: c.janitor, Fences: c.fences, Publisher: c.publisher,
-		Seed: c.config.Seed,
+		Findings: c.findings, Health: c.health, Repairer: c.janitor.Repairer, Standalone: c.janitor.Standalone, Seed: c.config.Seed,
 	}
 }
 
@@ -382,6 +405,7 @@ func (c *Cluster) newNodeAdmin() *nodeadmin.Admin {
 		Workers: n.Workers, Creator: n.Creator, Demoter: n.Demoter, Warmups: n.Warmups, Engines: n.Engines, Unknown: n.Unknown,
 		Router: c.router, Retirer: n.Retirer, Guard: n.Guard, Leadership: c.leadership, NodeStatuses: n.NodeStatuses,
 		Rebalances: c.control.Rebalances, Planner: c.planner, Janitor: c.janitor, Failovers: c.control.Failovers, Publisher: c.publisher,
+		Agents: c.router.Remote, Health: c.health, Repairer: c.janitor.Repairer, Standalone: c.janitor.Standalone,
 	}
 }
 
@@ -397,12 +421,15 @@ func (c *Cluster) newFences() *fence.Keeper {
 func (c *Cluster) newAutoFailover(snapshot *orchestrator.Snapshot) *healing.Service {
 	_, shared := c.store.(store.Leased)
 	return &healing.Service{
-		Limits: c.limits, Log: c.log, Settings: &c.settings, Events: c.events,
+		System: c.system, Limits: c.limits, Log: c.log, Settings: &c.settings, Events: c.events,
 		Members: c.members, Buckets: c.buckets, Maintenance: c.maintenance, Commanded: catalog.KeepAutoFailover(c.store), Shared: shared,
 		Health: c.health, Agents: c.router.Remote, Fences: c.fences, Guard: c.nodes.Guard, Warmups: c.nodes.Warmups,
-		Voters: c.voters, Managers: c.managerProblems,
+		Creator: c.nodes.Creator, Demoter: c.nodes.Demoter, Findings: c.findings, Voters: c.voters, Managers: c.managerProblems,
 		Orchestrator: c.control, NodeAdmin: c.nodeAdmin, Snapshot: snapshot.View,
-		Failovers: c.control.Failovers, Planner: c.planner, Janitor: c.janitor,
+		Failovers: c.control.Failovers, Planner: c.planner, Janitor: c.janitor, Repairer: c.janitor.Repairer,
+		ClusterStatus: func(ctx context.Context, withForecast bool) (Status, error) {
+			return c.inspector.ReadStatus(ctx, withForecast)
+		},
 	}
 }
 
@@ -415,8 +442,8 @@ func (c *Cluster) newInspector(snapshot *orchestrator.Snapshot) *inspect.Inspect
 		Identity:     func() ClusterIdentity { return n.Engines.Identity.Load().ClusterIdentity },
 		NodeStatuses: n.NodeStatuses, Erasures: n.Eraser.Left, UnknownBuckets: n.Unknown.List,
 		UsersBehind: c.users.Behind, AgentAnswers: c.router.Remote.Answers, Fenced: c.router.Remote.Fenced,
-		Differences: n.Reported.Differences, ClientCheck: c.clientCheck.Report, Findings: c.buckets.Findings,
-		Reports:      c.reports,
+		Differences: n.Reported.Differences, ClientCheck: c.clientCheck.Report, Findings: c.findings,
+		Reports: c.reports, Comparison: c.scrubber.Status, FailingCompactions: c.compactor.Failing,
 		Orchestrator: c.control, AutoFailover: c.autoFailover, Snapshot: snapshot.View, Contested: c.janitor.Standalone.Contested,
 		LimitsOf: c.bucketAdmin.LimitsOf, Safety: c.janitor.Repairer.Safety, FailoverLosses: c.control.Failovers.KnownLosses,
 	}, c.config.EventLog)
@@ -426,13 +453,13 @@ func (c *Cluster) newComparer() *comparison.Comparer {
 	n := c.nodes
 	return &comparison.Comparer{
 		Buckets: c.buckets, BucketConfig: n.Creator.Stored, Workers: n.Workers, Health: c.health,
-		Engines: n.Guard.SendFor(nodes.Look), Access: c.router.Access, Findings: c.buckets.Findings,
+		Engines: n.Guard.SendFor(nodes.Look), Access: c.router.Access, Findings: c.findings,
 	}
 }
 
 func (c *Cluster) newScrubber(snapshot *orchestrator.Snapshot) *scrub.Scrubber {
 	return &scrub.Scrubber{
-		Store: c.store, Buckets: c.buckets, Members: c.members, Maintenance: c.maintenance,
+		Store: c.store, Buckets: c.buckets, Findings: c.findings, Members: c.members, Maintenance: c.maintenance,
 		Health: c.health, Guard: c.nodes.Guard, Comparer: c.comparer, Log: c.log.With("part", scrub.Name),
 		Interval: func() time.Duration { return c.settings.Load().VerifyInterval },
 		State:    func() State { return snapshot.View().State },

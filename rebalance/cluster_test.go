@@ -39,7 +39,7 @@ func TestAStoreWithUnknownServersCanBeOpened(t *testing.T) {
 		require.NoError(t, err)
 		buckets, err := store.NewBuckets(t.Context(), fc.store)
 		require.NoError(t, err)
-		fc.cluster, err = newCluster(config, buckets, fc.world.network).start(t.Context())
+		fc.cluster, err = newCluster(config, derived{}, buckets, fc.world.network).start(t.Context())
 		require.NoError(t, err)
 		defer fc.close()
 		require.ErrorIs(t, fc.janitor().Problem(), ErrUnknownNode)
@@ -196,7 +196,7 @@ func TestPrintingAConfigOrClusterDoesNotShowThePassword(t *testing.T) {
 		Nodes: []Node{{Name: "n0", Addr: "127.0.0.1:11210"}}, Credentials: kv.Credentials{User: "manager", Password: "pa55w0rd"},
 	})
 	require.NoError(t, err)
-	cluster := newCluster(c, nil, (*Cluster).sockets)
+	cluster := newCluster(c, derived{}, nil, (*Cluster).sockets)
 	for _, verb := range []string{"%v", "%+v", "%#v", "%s", "%d"} {
 		for _, value := range []any{c, &c, catalog.NewMembers(c), cluster} {
 			assert.NotContains(t, fmt.Sprintf(verb, value), "pa55w0rd")

@@ -81,7 +81,7 @@ func TestNewNameOfAClusterIsShortAndPrintable(t *testing.T) {
 			require.NoError(t, err)
 			buckets, err := store.NewBuckets(t.Context(), config.Store)
 			require.NoError(t, err)
-			_, err = newCluster(config, buckets, newFakeWorld(1).network).start(t.Context())
+			_, err = newCluster(config, derived{}, buckets, newFakeWorld(1).network).start(t.Context())
 			assert.ErrorContains(t, err, "a cluster's name must")
 		}
 	})

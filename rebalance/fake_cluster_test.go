@@ -84,7 +84,7 @@ func (fc *fakeCluster) open(nodes int) {
 	require.NoError(fc.t, err)
 	buckets, err := store.NewBuckets(fc.t.Context(), config.Store)
 	require.NoError(fc.t, err)
-	cluster := newCluster(config, buckets, fc.world.network)
+	cluster := newCluster(config, derived{}, buckets, fc.world.network)
 	cluster.control.Resumes = func() bool { return fc.resumes }
 	fc.cluster, err = cluster.start(fc.t.Context())
 	require.NoError(fc.t, err)
@@ -99,7 +99,7 @@ func (fc *fakeCluster) reopen(nodes ...Node) error {
 	require.NoError(fc.t, err)
 	buckets, err := store.NewBuckets(fc.t.Context(), config.Store)
 	require.NoError(fc.t, err)
-	cluster, err := newCluster(config, buckets, fc.world.network).start(fc.t.Context())
+	cluster, err := newCluster(config, derived{}, buckets, fc.world.network).start(fc.t.Context())
 	if err == nil {
 		fc.cluster = cluster
 		synctest.Wait() // for the replications to start again

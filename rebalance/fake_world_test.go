@@ -14,7 +14,6 @@ import (
 
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/dcp/mcbp"
-	"github.com/shearpin/shearpin/rebalance/internal/bucketworker"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 	"github.com/shearpin/shearpin/rebalance/internal/publish"
 )
@@ -333,8 +332,8 @@ func (w *fakeWorld) reconnect(node string) {
 	}
 }
 
-func (w *fakeWorld) network(*Cluster) bucketworker.Options {
-	return bucketworker.Options{Dial: w.connect, Replicate: w.replicate}
+func (w *fakeWorld) network(*Cluster) links {
+	return links{Dial: w.connect, Replicate: w.replicate}
 }
 
 func (w *fakeWorld) connect(node, bucket string) (engineconn.KV, error) {

@@ -13,6 +13,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
 	"github.com/shearpin/shearpin/rebalance/internal/erase"
 	"github.com/shearpin/shearpin/rebalance/internal/fence"
+	"github.com/shearpin/shearpin/rebalance/internal/findings"
+	"github.com/shearpin/shearpin/rebalance/internal/health"
 	"github.com/shearpin/shearpin/rebalance/internal/janitor"
 	"github.com/shearpin/shearpin/rebalance/internal/mirror"
 	"github.com/shearpin/shearpin/rebalance/internal/nodes"
@@ -20,6 +22,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/planner"
 	"github.com/shearpin/shearpin/rebalance/internal/publish"
 	"github.com/shearpin/shearpin/rebalance/internal/rebalancer"
+	"github.com/shearpin/shearpin/rebalance/internal/repair"
 )
 
 // Admin handles the requests that change buckets. All its exported fields must be set.
@@ -31,6 +34,7 @@ type Admin struct {
 	Events       *actors.Bus[cluster.Event]
 	Members      *catalog.Members
 	Buckets      *catalog.Buckets
+	Findings     *findings.Records
 
 	Staleness    *nodes.Staleness
 	Workers      *nodes.Workers
@@ -39,6 +43,7 @@ type Admin struct {
 	Engines      *nodes.Engines
 	Unknown      *nodes.UnknownBuckets
 	Guard        *nodes.Guard
+	Health       *health.Monitor
 	Eraser       *erase.Eraser
 	Mirror       *mirror.Service
 	NodeStatuses func() []cluster.NodeStatus
@@ -48,6 +53,8 @@ type Admin struct {
 	Rebalances *rebalancer.Parts
 	Planner    *planner.Planner
 	Janitor    *janitor.Janitor
+	Standalone *janitor.Standalone
+	Repairer   *repair.Repairer
 	Fences     *fence.Keeper
 	Publisher  *publish.Publisher
 	// Seed breaks ties between equally good maps.

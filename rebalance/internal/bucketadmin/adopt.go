@@ -75,7 +75,7 @@ func (a *adoption) run(ctx context.Context) error {
 	}
 	a.Staleness.Generation.Store(generation)
 	if a.disaster {
-		if err := a.Janitor.Repairer.Distrust(ctx, doc); err != nil {
+		if err := a.Repairer.Distrust(ctx, doc); err != nil {
 			return err
 		}
 	}

@@ -22,14 +22,14 @@ import (
 // steps.
 func (a *Admin) createBucket(ctx context.Context, config cluster.BucketConfig) error {
 	if err := a.Orchestrator.CheckIdle(ctx); err != nil {
-		return cmp.Or(a.Janitor.Standalone.CheckName(ctx, config.Name), err)
+		return cmp.Or(a.Standalone.CheckName(ctx, config.Name), err)
 	}
 	if err := a.Creator.CheckUnused(ctx, config.Name); err != nil {
 		return err
 	}
 	turn := a.Orchestrator.NewBucket()
 	defer turn.End()
-	taken, err := a.Janitor.Standalone.TakeOrConfigure(ctx, config)
+	taken, err := a.Standalone.TakeOrConfigure(ctx, config)
 	if err == nil && !taken {
 		err = a.createEverywhere(ctx, config, turn)
 	}

@@ -106,14 +106,14 @@ func (e *erasure) hasExited(node string, err error) bool {
 	if refused, ok := errors.AsType[*kv.ConnectError](err); ok && errors.Is(refused, syscall.ECONNREFUSED) {
 		return true
 	}
-	return err != nil && e.Planner.Health.Node(node).WasRefused
+	return err != nil && e.Health.Node(node).WasRefused
 }
 
 // toReach returns the advice for nodes that keep the erasure from going on. The failover of a node
 // whose engine still serves would be refused too, so its agent has to come back.
 func (e *erasure) toReach(silent []string) advice.Advice {
 	for _, node := range silent {
-		if n := e.Planner.Health.Node(node); n.State == cluster.NodeUp && n.Problem == cluster.NodeNoAgent {
+		if n := e.Health.Node(node); n.State == cluster.NodeUp && n.Problem == cluster.NodeNoAgent {
 			return advice.AgentDown(node)
 		}
 	}
@@ -141,7 +141,7 @@ func (e *erasure) erase(ctx context.Context) error {
 		return fmt.Errorf("the manager will still delete the documents, but couldn't begin yet: %w", err)
 	}
 	log := e.Log.With("bucket", e.bucket)
-	if err := errors.Join(e.Janitor.Repairer.Forget(ctx, e.bucket), e.Buckets.Findings.Forget(ctx, e.doc, e.deletes)); err != nil {
+	if err := errors.Join(e.Repairer.Forget(ctx, e.bucket), e.Findings.Forget(ctx, e.doc, e.deletes)); err != nil {
 		log.Warn("losses_not_forgotten", "err", err)
 	}
 	if err := e.placeLost(ctx); err != nil {

@@ -37,7 +37,7 @@ func (a *Admin) KeepCopy(
 	if err != nil {
 		return nil, err
 	}
-	found, err := a.Buckets.Findings.Of(ctx, doc)
+	found, err := a.Findings.Of(ctx, doc)
 	if err != nil {
 		return nil, err
 	}
@@ -73,7 +73,7 @@ func (a *Admin) KeepCopy(
 		if _, err := verify(ctx, bucket, cluster.VerifyRequest{VBuckets: refused, Documents: true}); err != nil {
 			return nil, errors.Join(refusal, err)
 		}
-		if found, err = a.Buckets.Findings.Of(ctx, doc); err != nil {
+		if found, err = a.Findings.Of(ctx, doc); err != nil {
 			return nil, err
 		}
 		if _, err := found.Avoidable(doc.Map, choice.Node, refused, report); err != nil {

@@ -52,7 +52,7 @@ func (a *Admin) DoubtRestoredRecords(ctx context.Context) error {
 // doubtRecordsOf makes the manager stop relying on two of a bucket's records, because the store may
 // be an old copy: the state of the replicas, and the history of the maximum TTLs.
 func (a *Admin) doubtRecordsOf(ctx context.Context, doc store.BucketDoc) error {
-	if err := a.Janitor.Repairer.AfterRestore(ctx, doc); err != nil {
+	if err := a.Repairer.AfterRestore(ctx, doc); err != nil {
 		return err
 	}
 	return a.Creator.DoubtTTLHistory(ctx, doc.Name)

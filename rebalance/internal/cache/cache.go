@@ -74,7 +74,9 @@ const (
 type Process struct {
 	actors.Base
 	Buckets *store.Buckets
-	Nodes   *nodes.Nodes
+	Creator *nodes.Creator
+	Guard   *nodes.Guard
+	Health  *health.Monitor
 	Log     *slog.Logger
 
 	// caches has the state of each cache, by bucket name. It needs no lock, because only one check
@@ -115,7 +117,7 @@ func (p *Process) HandleInfo(c *actors.Context, msg any) error {
 }
 
 func (p *Process) checkAll(ctx context.Context) {
-	usage := p.Nodes.Health.Caches()
+	usage := p.Health.Caches()
 	maps.DeleteFunc(p.caches, func(bucket string, _ *cacheState) bool { return usage[bucket] == nil })
 	for bucket, byNode := range usage {
 		if p.caches[bucket] == nil {
@@ -137,12 +139,12 @@ func (p *Process) check(ctx context.Context, bucket string, m machine, usage map
 	if err != nil {
 		return err
 	}
-	config, err := p.Nodes.Creator.Config(ctx, bucket)
+	config, err := p.Creator.Config(ctx, bucket)
 	if err != nil || config.Eviction != cluster.AutoDelete {
 		return err
 	}
 	maps.DeleteFunc(usage, func(node string, _ health.Memory) bool {
-		return !slices.Contains(doc.Servers, node) || p.Nodes.Health.Node(node).State != cluster.NodeUp
+		return !slices.Contains(doc.Servers, node) || p.Health.Node(node).State != cluster.NodeUp
 	})
 	changes := m.decide(facts{
 		at: time.Now(), quota: uint64(config.QuotaBytes), chains: doc.Map, target: doc.Target, nodes: usage,
@@ -150,8 +152,8 @@ func (p *Process) check(ctx context.Context, bucket string, m machine, usage map
 	})
 	_, err = engineconn.OnNodes(slices.Sorted(maps.Keys(changes)), "adjusting the cache", func(node string) (none struct{}, err error) {
 		if changes[node].restoresQuota {
-			if err = p.Nodes.Guard.Pass(ctx, nodes.Adjust, bucket, node); err == nil {
-				err = p.Nodes.Creator.RestoreQuota(ctx, bucket, node)
+			if err = p.Guard.Pass(ctx, nodes.Adjust, bucket, node); err == nil {
+				err = p.Creator.RestoreQuota(ctx, bucket, node)
 			}
 			if err == nil {
 				m.handleRestored(node)
@@ -165,14 +167,14 @@ func (p *Process) check(ctx context.Context, bucket string, m machine, usage map
 func (p *Process) apply(ctx context.Context, bucket, node string, c change) (failed error) {
 	set := func(key string, value any) {
 		command := enginecmd.SetParam{Key: key, Value: fmt.Sprint(value)}
-		if err := enginecmd.Exec(ctx, p.Nodes.Guard.SendFor(nodes.Adjust), changeTimeout, node, bucket, command); err != nil {
+		if err := enginecmd.Exec(ctx, p.Guard.SendFor(nodes.Adjust), changeTimeout, node, bucket, command); err != nil {
 			failed = errors.Join(failed, fmt.Errorf("setting %s: %w", key, err))
 		} else {
 			p.Log.Info("cache_adjusted", "bucket", bucket, "node", node, "setting", key, "value", value)
 		}
 	}
 	if c.age > 0 {
-		err := p.Nodes.Creator.WithConfig(ctx, bucket, node, func(_ context.Context, config cluster.BucketConfig) error {
+		err := p.Creator.WithConfig(ctx, bucket, node, func(_ context.Context, config cluster.BucketConfig) error {
 			if !settings.HasOwnTombstoneAge(config) { // the user may have set it since the check began
 				set(settings.PurgeAgeKey, int(c.age.Seconds()))
 			}

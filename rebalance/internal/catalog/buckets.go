@@ -14,7 +14,6 @@ import (
 	"github.com/shearpin/shearpin/actors"
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
-	"github.com/shearpin/shearpin/rebalance/internal/findings"
 	"github.com/shearpin/shearpin/rebalance/internal/publish"
 	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 	"github.com/shearpin/shearpin/rebalance/store"
@@ -26,7 +25,6 @@ type Buckets struct {
 	*store.Buckets
 	Events    *actors.Bus[cluster.Event]
 	Publisher *publish.Publisher
-	Findings  *findings.Records
 }
 
 // Choose returns the named buckets, which must exist, or all buckets if names is empty.

@@ -26,11 +26,10 @@ import (
 type Members struct {
 	// access returns the endpoint of a node. It is a function so that printing this struct does not
 	// show the password in it.
-	access atomic.Pointer[func(cluster.Node) kv.Endpoint]
-	store  store.Store
-	log    *slog.Logger
-	// Changed is called after nodes or their addresses may have changed.
-	Changed func()
+	access  atomic.Pointer[func(cluster.Node) kv.Endpoint]
+	store   store.Store
+	log     *slog.Logger
+	changed func()
 
 	mu   sync.RWMutex
 	list []cluster.Member
@@ -55,8 +54,12 @@ type triedNode struct {
 
 // NewMembers returns a [Members] that starts out with the configured nodes, all active.
 // [Members.Load] adds what the store knows.
-func NewMembers(c cluster.Config) *Members {
-	ms := &Members{store: c.Store, log: c.Log, keepRemoved: c.KeepRemoved, Changed: func() {}, tried: map[string]triedNode{}}
+func NewMembers(c cluster.Config) *Members { return WatchMembers(c, func() {}) }
+
+// WatchMembers is like [NewMembers], and calls changed whenever nodes or their addresses may have
+// changed.
+func WatchMembers(c cluster.Config, changed func()) *Members {
+	ms := &Members{store: c.Store, log: c.Log, keepRemoved: c.KeepRemoved, changed: changed, tried: map[string]triedNode{}}
 	ms.SetAccess(func(node cluster.Node) kv.Endpoint { return settings.Endpoint(&c, node) })
 	for _, node := range c.Nodes {
 		ms.list = append(ms.list, cluster.Member{Node: node, Membership: cluster.Active})
@@ -123,7 +126,7 @@ func (ms *Members) Follow(doc *ClusterDocument, revision uint64) {
 	}
 	ms.mu.Unlock()
 	if newer {
-		ms.Changed()
+		ms.changed()
 	}
 }
 
@@ -272,7 +275,7 @@ func (ms *Members) Try(node cluster.Node, own string) (done func()) {
 		ms.mu.Lock()
 		delete(ms.tried, node.Name)
 		ms.mu.Unlock()
-		ms.Changed()
+		ms.changed()
 	}
 }
 

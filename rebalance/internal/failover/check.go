@@ -176,7 +176,7 @@ func (f *Failovers) KnownLosses(ctx context.Context, docs []store.BucketDoc, nod
 		}
 		// The vbuckets that an earlier failover has left to wait only move with consent to a loss.
 		if gone := lists.Intersect(known.failedOver, nodes); len(catalog.InMaps([]store.BucketDoc{doc}, gone)) > 0 {
-			found, err := f.Buckets.Findings.Of(ctx, doc)
+			found, err := f.Findings.Of(ctx, doc)
 			if err != nil {
 				return nil, err
 			}

@@ -10,6 +10,7 @@ import (
 	"github.com/shearpin/shearpin/actors/task"
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
+	"github.com/shearpin/shearpin/rebalance/internal/findings"
 	"github.com/shearpin/shearpin/rebalance/internal/health"
 	"github.com/shearpin/shearpin/rebalance/internal/nodes"
 	"github.com/shearpin/shearpin/rebalance/internal/repair"
@@ -23,6 +24,7 @@ type Failovers struct {
 	Log      *slog.Logger
 	Members  *catalog.Members
 	Buckets  *catalog.Buckets
+	Findings *findings.Records
 	Guard    *nodes.Guard
 	Router   *nodes.Router
 	Health   *health.Monitor

@@ -93,7 +93,7 @@ func (s *Service) withSeqnos(ctx context.Context, a *attempt, refusal error) err
 	for _, doc := range a.basis.Buckets {
 		if losses := unsafe.Incomplete[doc.Name]; len(losses) > 0 {
 			vb := losses[0].VBuckets[0]
-			seqnos, err := s.Failovers.Repairer.Seqnos(ctx, doc, vb)
+			seqnos, err := s.Repairer.Seqnos(ctx, doc, vb)
 			var each []string
 			for _, node := range slices.Sorted(maps.Keys(seqnos)) {
 				each = append(each, fmt.Sprintf("%d on %s", seqnos[node], node))

@@ -59,7 +59,7 @@ func (s *Service) gatherFacts(ctx context.Context, now time.Time, g *goal) (*fac
 	}
 	f.Findings = map[string]findings.Bucket{}
 	for _, doc := range f.Buckets {
-		if f.Findings[doc.Name], err = s.Buckets.Findings.Of(ctx, doc); err != nil {
+		if f.Findings[doc.Name], err = s.Findings.Of(ctx, doc); err != nil {
 			return nil, err
 		}
 	}
@@ -136,7 +136,7 @@ func (f *facts) classifyFailedOver(automatic []string) {
 // readConfigs sets f.Ephemeral and f.MinDurable.
 func (s *Service) readConfigs(ctx context.Context, f *facts) error {
 	for _, doc := range f.Buckets {
-		config, err := s.Janitor.Creator.Config(ctx, doc.Name)
+		config, err := s.Creator.Config(ctx, doc.Name)
 		if catalog.IgnoreNotFound(err) != nil {
 			return err
 		}
@@ -166,7 +166,7 @@ func (s *Service) findDamage(ctx context.Context, f *facts, view orchestrator.Vi
 				f.Conflicts = lists.Union(f.Conflicts, []string{doc.Name})
 			}
 		}
-		safety, err := s.Janitor.Repairer.Safety(ctx, doc, func(name string) bool { return name != "" && maySwap })
+		safety, err := s.Repairer.Safety(ctx, doc, func(name string) bool { return name != "" && maySwap })
 		if err != nil {
 			return err
 		}

@@ -8,6 +8,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
 	"github.com/shearpin/shearpin/rebalance/internal/handover"
+	"github.com/shearpin/shearpin/rebalance/internal/nodes"
 )
 
 // An engine only notices a full disk when it has to write, and the health checks don't cover the
@@ -22,11 +23,11 @@ func (s *Service) hasFullDisk(ctx context.Context, f *facts, n node) bool {
 	defer cancel()
 	var buckets []cluster.BucketConfig
 	for _, doc := range f.Buckets {
-		if config, err := s.Planner.Creator.Config(ctx, doc.Name); err == nil {
+		if config, err := s.Creator.Config(ctx, doc.Name); err == nil {
 			buckets = append(buckets, config)
 		}
 	}
-	return anyDiskIsFull(ctx, s.Planner.Send, n.Name, buckets)
+	return anyDiskIsFull(ctx, s.Guard.SendFor(nodes.Survey), n.Name, buckets)
 }
 
 // anyDiskIsFull measures the directories of the persistent buckets on a node. A disk that can't be

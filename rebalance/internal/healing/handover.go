@@ -173,7 +173,7 @@ func (s *Service) recordBranches(ctx context.Context) error {
 	}
 	var polls task.ErrGroup
 	for _, doc := range docs {
-		polls.Go(func() error { return s.Janitor.Repairer.Watch(ctx, doc) })
+		polls.Go(func() error { return s.Repairer.Watch(ctx, doc) })
 	}
 	err = polls.Wait()
 	wasInterrupted := slices.ContainsFunc(docs, func(doc store.BucketDoc) bool { return doc.Target != nil })

@@ -17,6 +17,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
 	"github.com/shearpin/shearpin/rebalance/internal/failover"
 	"github.com/shearpin/shearpin/rebalance/internal/fence"
+	"github.com/shearpin/shearpin/rebalance/internal/findings"
 	"github.com/shearpin/shearpin/rebalance/internal/health"
 	"github.com/shearpin/shearpin/rebalance/internal/janitor"
 	"github.com/shearpin/shearpin/rebalance/internal/maintenance"
@@ -26,6 +27,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/planner"
 	"github.com/shearpin/shearpin/rebalance/internal/rebalancer"
 	"github.com/shearpin/shearpin/rebalance/internal/remote"
+	"github.com/shearpin/shearpin/rebalance/internal/repair"
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
 	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 	"github.com/shearpin/shearpin/rebalance/store"
@@ -34,12 +36,14 @@ import (
 // Parts are the dependencies of a [Service].
 type Parts struct {
 	Limits   *cluster.Limits
+	System   *actors.System
 	Log      *slog.Logger
 	Settings *atomic.Pointer[settings.Live]
 	Events   *actors.Bus[cluster.Event]
 
 	Members     *catalog.Members
 	Buckets     *catalog.Buckets
+	Findings    *findings.Records
 	Maintenance *maintenance.Window
 	Commanded   *catalog.Cached[catalog.CommandedAutoFailover]
 	// Shared means that several managers share the store, which elects the leader.
@@ -58,6 +62,8 @@ type Parts struct {
 	Fences  *fence.Keeper
 	Guard   *nodes.Guard
 	Warmups *nodes.Warmups
+	Creator *nodes.Creator
+	Demoter *nodes.Demoter
 
 	Orchestrator *orchestrator.Control
 	NodeAdmin    *nodeadmin.Admin
@@ -65,6 +71,7 @@ type Parts struct {
 	Failovers    *failover.Failovers
 	Planner      *planner.Planner
 	Janitor      *janitor.Janitor
+	Repairer     *repair.Repairer
 }
 
 // Service handles the commands for automatic failover. Its methods may be called from any
@@ -275,5 +282,5 @@ func (s *Service) Reconcile(
 	if g.Status, err = status(ctx); err != nil {
 		return result, err
 	}
-	return actors.Call[cluster.Reconciliation](ctx, s.Orchestrator.System.Whereis(Name), reconcileCall{ctx, g})
+	return actors.Call[cluster.Reconciliation](ctx, s.System.Whereis(Name), reconcileCall{ctx, g})
 }

@@ -226,7 +226,7 @@ func (s *Service) interrupt(ctx context.Context, next *step) error {
 // addBack makes the failed-over node next.nodes[0] an active member again.
 func (s *Service) addBack(ctx context.Context, next *step, docs []store.BucketDoc) error {
 	name := next.nodes[0]
-	if err := s.NodeAdmin.Demoter.DemoteBeforeAddBack(ctx, name, docs); err != nil {
+	if err := s.Demoter.DemoteBeforeAddBack(ctx, name, docs); err != nil {
 		return err
 	}
 	if _, err := s.recheck(ctx, next); err != nil {

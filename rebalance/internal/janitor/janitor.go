@@ -14,12 +14,14 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/backlog"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
 	"github.com/shearpin/shearpin/rebalance/internal/erase"
+	"github.com/shearpin/shearpin/rebalance/internal/findings"
 	"github.com/shearpin/shearpin/rebalance/internal/guardrail"
 	"github.com/shearpin/shearpin/rebalance/internal/health"
 	"github.com/shearpin/shearpin/rebalance/internal/maintenance"
 	"github.com/shearpin/shearpin/rebalance/internal/mirror"
 	"github.com/shearpin/shearpin/rebalance/internal/nodes"
 	"github.com/shearpin/shearpin/rebalance/internal/publish"
+	"github.com/shearpin/shearpin/rebalance/internal/remote"
 	"github.com/shearpin/shearpin/rebalance/internal/repair"
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
 	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
@@ -52,6 +54,7 @@ type Parts struct {
 	Mirror    *mirror.Service
 	Unknown   *nodes.UnknownBuckets
 	Router    *nodes.Router
+	Agents    *remote.Agents
 	Retirer   *nodes.Retirer
 	Guard     *nodes.Guard
 	Health    *health.Monitor
@@ -59,6 +62,7 @@ type Parts struct {
 	Guardrail *guardrail.Guard
 
 	Publisher *publish.Publisher
+	Findings  *findings.Records
 	Events    *actors.Bus[cluster.Event]
 	// Maintenance tells whether a maintenance window is open. The janitor postpones the reloading
 	// of buckets until the window has ended.
@@ -76,7 +80,7 @@ type Parts struct {
 type Janitor struct {
 	*Parts
 	*repair.Repairer
-	Standalone *standaloneBuckets
+	Standalone *Standalone
 	// Demotions publishes an event when a janitor run has promoted replicas in place of a node's
 	// actives. The event lets the manager move those actives back to the node later.
 	Demotions actors.Bus[catalog.Failback]
@@ -94,9 +98,9 @@ type ShortenedBucket string
 
 // New returns a janitor. Its process must be started separately.
 func New(parts *Parts) *Janitor {
-	j := &Janitor{Parts: parts, Standalone: &standaloneBuckets{Parts: parts, logged: map[string]string{}}}
+	j := &Janitor{Parts: parts, Standalone: &Standalone{Parts: parts, logged: map[string]string{}}}
 	j.Repairer = repair.New(repair.Env{
-		Workers: repairWorkers{parts}, Maps: repairMaps{parts.Buckets, parts}, Saver: saver{parts}, Findings: parts.Buckets.Findings,
+		Workers: repairWorkers{parts}, Maps: repairMaps{parts.Buckets, parts}, Saver: saver{parts}, Findings: parts.Findings,
 		Limits: repair.Limits{Prepare: parts.Limits.Prepare, Query: parts.Limits.Query, Apply: parts.Limits.Apply}, Log: parts.Log,
 		HandedOver: func(bucket string) []string { return parts.Members.Latest().Healing.HandedOver(bucket) },
 		Polled:     j.recordPersistence,

@@ -49,7 +49,7 @@ func (w repairWorkers) Stop(ctx context.Context, bucket, node string) error {
 }
 
 func (w repairWorkers) Renew(ctx context.Context, bucket, node string) (workercmd.Confirmed, error) {
-	if peer, hasAgent := w.parts.Router.Remote.Peer(node); hasAgent && peer.State != remote.Connected {
+	if peer, hasAgent := w.parts.Agents.Peer(node); hasAgent && peer.State != remote.Connected {
 		return nil, peer.Err
 	}
 	return w.parts.Workers.Renew(ctx, stopTimeout, bucket, node)
@@ -82,7 +82,7 @@ func (w repairWorkers) Dropped(node string, err error) (at time.Time, ok bool) {
 	if errors.Is(err, syscall.ECONNREFUSED) || errors.As(err, new(*wire.Unrecorded)) { // the agent does not run, or refuses all changes
 		return at, true
 	}
-	return w.parts.Router.Remote.Release(node), true
+	return w.parts.Agents.Release(node), true
 }
 
 func (w repairWorkers) Create(ctx context.Context, bucket, node string) error {

@@ -76,7 +76,7 @@ func (j *Janitor) Prune(ctx context.Context, doc store.BucketDoc, node string, v
 	var holders []string
 	for _, vb := range vbs {
 		chain := doc.Map[vb]
-		holders = lists.Union(holders, chain.Replicas(), p.Buckets.Findings.Known(doc.Name, vb, chain).Outside(chain))
+		holders = lists.Union(holders, chain.Replicas(), p.Findings.Known(doc.Name, vb, chain).Outside(chain))
 	}
 	return p.Members.RecordDeleted(ctx, holders, cluster.DeletedDocuments{
 		Bucket: doc.Name, Node: node, Documents: *saved.Pruned, Machine: saved.Machine, Folder: saved.Folder, Keys: saved.Keys,

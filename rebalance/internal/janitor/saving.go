@@ -49,7 +49,7 @@ func (s saver) send(ctx context.Context, node string, request workercmd.Save) (s
 		ctx, done := p.Health.While(ctx, node)
 		defer done()
 		if hasAgent {
-			saved, err = p.Router.Remote.Save(ctx, node, request)
+			saved, err = p.Agents.Save(ctx, node, request)
 			return err
 		}
 		endpoint, _ := p.Members.Endpoint(node) // the node has just answered
@@ -76,7 +76,7 @@ func (s saver) Save(ctx context.Context, node string, request workercmd.Save) er
 	p.Log.With("part", "janitor", "bucket", request.Bucket).Warn("diverged_changes_saved", "node", node,
 		"changes", saved.Changes, "folder", saved.Folder)
 	for _, tail := range request.Tails { // an old engine doesn't say that it has skipped documents
-		saved.Partial = saved.Partial || (tail.Whole && p.Buckets.Findings.Known(request.Bucket, tail.VB, nil).IsUnreadable(node))
+		saved.Partial = saved.Partial || (tail.Whole && p.Findings.Known(request.Bucket, tail.VB, nil).IsUnreadable(node))
 	}
 	return p.Members.RecordSaved(ctx, cluster.SavedChanges{
 		Bucket: request.Bucket, Node: node, Changes: saved.Changes, Whole: request.Tails[0].Whole, Partial: saved.Partial,

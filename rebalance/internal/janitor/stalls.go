@@ -72,6 +72,6 @@ func (p *process) tellAgents(ctx context.Context, stalls backlog.Stalls) {
 	defer cancel()
 	// An agent that misses this is told again in a moment, and can also time the stalls itself.
 	_, _ = engineconn.Each(troubled, func(node string) (none struct{}, _ error) {
-		return none, p.Router.Remote.TellStalls(ctx, node, stalls)
+		return none, p.Agents.TellStalls(ctx, node, stalls)
 	})
 }

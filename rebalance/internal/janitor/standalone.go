@@ -37,9 +37,9 @@ func (e bucketExists) Is(target error) bool {
 	return target == cluster.ErrExists || target == store.ErrConflict
 }
 
-// standaloneBuckets finds the buckets that members were serving on their own, without a manager,
+// Standalone finds the buckets that members were serving on their own, without a manager,
 // and turns them into buckets of the cluster.
-type standaloneBuckets struct {
+type Standalone struct {
 	*Parts
 	// mu is held while a bucket is being taken over. The field logged has, by bucket, the reason
 	// that was last logged for not taking the bucket over.
@@ -57,7 +57,7 @@ const takenOverReplicas = 1
 
 // takeAll tries to add to the cluster each non-empty bucket that a member has been serving without
 // a manager, unless the cluster already has a bucket of that name.
-func (b *standaloneBuckets) takeAll(ctx context.Context) {
+func (b *Standalone) takeAll(ctx context.Context) {
 	separate := map[string]*cluster.SeparateBucketsError{}
 	defer func() { b.separate.Store(&separate) }()
 	for _, bucket := range b.Engines.StandaloneBuckets(settings.NamesOf(b.Members.Active())...) {
@@ -84,7 +84,7 @@ func (b *standaloneBuckets) takeAll(ctx context.Context) {
 
 // checkOutsiders returns a *[cluster.SeparateBucketsError] if a bucket has documents on members
 // that are not among its servers.
-func (b *standaloneBuckets) checkOutsiders(ctx context.Context, bucket string) error {
+func (b *Standalone) checkOutsiders(ctx context.Context, bucket string) error {
 	doc, err := b.Buckets.Get(ctx, bucket)
 	if err != nil {
 		return nil //nolint:nilerr // the bucket doesn't exist, or the janitor's run reports the error
@@ -99,7 +99,7 @@ func (b *standaloneBuckets) checkOutsiders(ctx context.Context, bucket string) e
 
 // Contested returns the members that have data in a bucket of their own, which the cluster can't
 // adopt because another bucket has the same name. Each entry gives the reason.
-func (b *standaloneBuckets) Contested() (members []cluster.ContestedMember) {
+func (b *Standalone) Contested() (members []cluster.ContestedMember) {
 	separate := b.separate.Load()
 	if separate == nil {
 		return nil
@@ -117,8 +117,8 @@ func (b *standaloneBuckets) Contested() (members []cluster.ContestedMember) {
 //
 // The janitor sets anySize when it acts on its own, without any settings from the user. The bucket
 // then keeps its number of vbuckets, and the user can supply the other settings later: see
-// [standaloneBuckets.TakeOrConfigure].
-func (b *standaloneBuckets) take(ctx context.Context, config cluster.BucketConfig, anySize bool) (taken bool, err error) {
+// [Standalone.TakeOrConfigure].
+func (b *Standalone) take(ctx context.Context, config cluster.BucketConfig, anySize bool) (taken bool, err error) {
 	if _, err := b.Buckets.Get(ctx, config.Name); !errors.Is(err, store.ErrNotFound) {
 		return false, err
 	}
@@ -165,7 +165,7 @@ func (b *standaloneBuckets) take(ctx context.Context, config cluster.BucketConfi
 		return false, err
 	}
 	b.Log.With("part", "janitor", "bucket", doc.Name).Info("bucket_taken_over", "node", node, "vbuckets", size)
-	b.Buckets.Events.Publish(cluster.BucketCreated{Bucket: doc.Name, At: time.Now()})
+	b.Events.Publish(cluster.BucketCreated{Bucket: doc.Name, At: time.Now()})
 	// Publish the map before any vbucket moves away. Until the node has a manager's map, it lets
 	// clients in by itself after a restart, and might serve vbuckets that have moved.
 	b.Buckets.TryPublish(ctx, doc.Name, b.Log.With("part", "janitor", "bucket", doc.Name))
@@ -191,7 +191,7 @@ func checkTakeOver(config cluster.BucketConfig) error {
 
 // find returns the members that serve the bucket without a manager, and have documents in it. It
 // maps each of them to the bucket configuration that the member gives to clients.
-func (b *standaloneBuckets) find(ctx context.Context, bucket string, members []cluster.Node) (map[string]*publish.Published, error) {
+func (b *Standalone) find(ctx context.Context, bucket string, members []cluster.Node) (map[string]*publish.Published, error) {
 	var ask []string
 	for _, node := range members {
 		_ = b.Guard.Pass(ctx, nodes.TakeOver, "", node.Name) // queries the node unless that has been done
@@ -217,7 +217,7 @@ func (b *standaloneBuckets) find(ctx context.Context, bucket string, members []c
 // Check returns an error if a node's own data would clash with the cluster's. That is so if the
 // node serves a non-empty bucket without a manager, under a name that the cluster or another member
 // uses too. Two such buckets can't be merged.
-func (b *standaloneBuckets) Check(ctx context.Context, node cluster.Node) error {
+func (b *Standalone) Check(ctx context.Context, node cluster.Node) error {
 	for _, bucket := range b.Engines.StandaloneBuckets(node.Name) {
 		found, err := b.find(ctx, bucket, []cluster.Node{node})
 		if err != nil || len(found) == 0 {
@@ -239,7 +239,7 @@ func (b *standaloneBuckets) Check(ctx context.Context, node cluster.Node) error 
 //
 // The janitor may have adopted the bucket before the request arrived, in which case only the
 // settings are applied. If the cluster has any other bucket of that name, the request fails.
-func (b *standaloneBuckets) TakeOrConfigure(ctx context.Context, config cluster.BucketConfig) (taken bool, err error) {
+func (b *Standalone) TakeOrConfigure(ctx context.Context, config cluster.BucketConfig) (taken bool, err error) {
 	if !settings.ChoosesReplicas(config) {
 		config.Replicas = takenOverReplicas
 	}
@@ -258,7 +258,7 @@ func (b *standaloneBuckets) TakeOrConfigure(ctx context.Context, config cluster.
 // CheckName returns an error if a request to create a bucket would fail because the name is in use.
 // The name counts as free if its bucket was taken over from a standalone node, and hasn't been
 // configured yet. The request then configures that bucket.
-func (b *standaloneBuckets) CheckName(ctx context.Context, bucket string) error {
+func (b *Standalone) CheckName(ctx context.Context, bucket string) error {
 	if _, err := b.Buckets.Get(ctx, bucket); err != nil {
 		return catalog.IgnoreNotFound(err)
 	}
@@ -271,7 +271,7 @@ func (b *standaloneBuckets) CheckName(ctx context.Context, bucket string) error 
 // configure applies the settings of a create request to a bucket that the janitor has already
 // adopted from a node without a manager. Such a bucket has had no settings from the user yet. For
 // any other bucket, configure reports that the name is in use.
-func (b *standaloneBuckets) configure(ctx context.Context, config cluster.BucketConfig) error {
+func (b *Standalone) configure(ctx context.Context, config cluster.BucketConfig) error {
 	taken, err := b.Creator.TakenOver(ctx, config.Name)
 	if err != nil || !taken {
 		return cmp.Or(err, error(bucketExists(config.Name)))

@@ -12,8 +12,8 @@ import (
 const Name = "maintenance"
 
 const (
-	// checkInterval is how often to check whether a window has ended. A single long timer would fire
-	// late if the host was suspended meanwhile.
+	// checkInterval is how often to check whether a window has ended. A single long timer would
+	// fire late if the host was suspended meanwhile.
 	checkInterval = time.Minute
 	// eraseTimeout limits the write that erases an expired window.
 	eraseTimeout = 5 * time.Second

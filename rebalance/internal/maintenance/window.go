@@ -1,6 +1,6 @@
 // Package maintenance keeps the cluster's maintenance window, during which the manager neither
-// repairs nor fails over by itself. The other parts ask the [Window] whether it is open. Its process
-// announces when it opens and ends.
+// repairs nor fails over by itself. The other parts ask the [Window] whether it is open. Its
+// process announces when it opens and ends.
 package maintenance
 
 import (

@@ -56,8 +56,8 @@ func (a *Admin) addBack(ctx context.Context, name string, edit func(*cluster.Mem
 		return err
 	}
 	if member, _ := a.Members.Member(name); member.Membership == cluster.FailedOver {
-		a.Planner.Health.CheckClocks(ctx, "", []string{name}) // if this fails, the rebalance reads the clock again
-		if err := a.Planner.Health.Node(name).ClockError(); err != nil {
+		a.Health.CheckClocks(ctx, "", []string{name}) // if this fails, the rebalance reads the clock again
+		if err := a.Health.Node(name).ClockError(); err != nil {
 			return err
 		}
 	}

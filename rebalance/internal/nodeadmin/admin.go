@@ -11,12 +11,15 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
 	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
 	"github.com/shearpin/shearpin/rebalance/internal/failover"
+	"github.com/shearpin/shearpin/rebalance/internal/health"
 	"github.com/shearpin/shearpin/rebalance/internal/janitor"
 	"github.com/shearpin/shearpin/rebalance/internal/nodes"
 	"github.com/shearpin/shearpin/rebalance/internal/orchestrator"
 	"github.com/shearpin/shearpin/rebalance/internal/planner"
 	"github.com/shearpin/shearpin/rebalance/internal/publish"
 	"github.com/shearpin/shearpin/rebalance/internal/rebalancer"
+	"github.com/shearpin/shearpin/rebalance/internal/remote"
+	"github.com/shearpin/shearpin/rebalance/internal/repair"
 )
 
 // Admin handles the requests that change the cluster's members. All its exported fields must be
@@ -35,6 +38,8 @@ type Admin struct {
 	Engines      *nodes.Engines
 	Unknown      *nodes.UnknownBuckets
 	Router       *nodes.Router
+	Agents       *remote.Agents
+	Health       *health.Monitor
 	Retirer      *nodes.Retirer
 	Guard        *nodes.Guard
 	Leadership   *nodes.Leadership
@@ -43,6 +48,8 @@ type Admin struct {
 	Rebalances *rebalancer.Parts
 	Planner    *planner.Planner
 	Janitor    *janitor.Janitor
+	Standalone *janitor.Standalone
+	Repairer   *repair.Repairer
 	Failovers  *failover.Failovers
 	Publisher  *publish.Publisher
 

@@ -255,14 +255,14 @@ func (a *Admin) withdrawIDs(ctx context.Context, changes addressChanges) {
 // agent's queued commands.
 func (a *Admin) stopReplications(ctx context.Context, ac addressChange, buckets []string) error {
 	name := ac.from.Name
-	defer a.Janitor.Repairer.StreamsInterrupted(name)
+	defer a.Repairer.StreamsInterrupted(name)
 	var err error
 	for _, bucket := range buckets {
 		if ac.from.Agent == "" {
 			err = cmp.Or(err, a.Workers.Stop(ctx, bucket, name))
 			continue
 		}
-		peer, _ := a.Router.Remote.Peer(name)
+		peer, _ := a.Agents.Peer(name)
 		// If the old agent is disconnected, skip the request where that is safe: the node keeps
 		// this agent, or gets a different engine. The code after the loop waits for the agent's
 		// session to expire instead.
@@ -284,7 +284,7 @@ func (a *Admin) stopReplications(ctx context.Context, ac addressChange, buckets 
 		return fmt.Errorf("%w; the old agent may still be replicating to the node: stop that agent first", err)
 	}
 	a.Retirer.MarkTried(catalog.FormerAgent{Node: name, Agent: ac.from.Agent})
-	if !timing.Sleep(ctx, time.Until(a.Router.Remote.Release(name))) {
+	if !timing.Sleep(ctx, time.Until(a.Agents.Release(name))) {
 		return context.Cause(ctx)
 	}
 	return nil

@@ -96,8 +96,8 @@ func (a *Admin) checkAddressChange(ctx context.Context, change *addressChange, c
 	if change.isFollowed {
 		facts.usedAsMember = false
 	}
-	oldAgent, _ := a.Router.Remote.Peer(from.Name)
-	newAgent, _ := a.Router.Remote.Peer(trial.Name)
+	oldAgent, _ := a.Agents.Peer(from.Name)
+	newAgent, _ := a.Agents.Peer(trial.Name)
 	change.sameAgent = newAgent.Instance != "" && newAgent.Instance == oldAgent.Instance
 	if others := lists.Exclude(a.Engines.NamesOf(found.Engine), changes.names()...); len(others) > 0 {
 		facts.sameAsMember = a.Engines.SameEngineError(to, others[0])
@@ -176,7 +176,7 @@ func (a *Admin) RefuseLiveEngine(ctx context.Context, member cluster.Node, addr 
 func (a *Admin) engineAt(ctx context.Context, timeout time.Duration, node cluster.Node, addr string) (publish.Identity, error) {
 	text, err := workercmd.WithTimeout(ctx, timeout, func(ctx context.Context) ([]byte, error) {
 		if node.Agent != "" {
-			return engine.ListAt(ctx, a.Router.Remote.Call, node.Name, addr)
+			return engine.ListAt(ctx, a.Agents.Call, node.Name, addr)
 		}
 		endpoint := a.Members.EndpointOf(node)
 		endpoint.Addr = addr
@@ -192,7 +192,7 @@ func (a *Admin) engineAt(ctx context.Context, timeout time.Duration, node cluste
 // while its system port is unresponsive: such a node would count as up, although no other node
 // could replicate from it.
 func (a *Admin) checkAdded(ctx context.Context, node cluster.Node) error {
-	if err := a.Janitor.Standalone.Check(ctx, node); err != nil {
+	if err := a.Standalone.Check(ctx, node); err != nil {
 		return err
 	}
 	why, silent := a.checkPorts(ctx, node)

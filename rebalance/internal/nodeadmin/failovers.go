@@ -76,7 +76,7 @@ func (a *Admin) CheckGracefulFailover(ctx context.Context, names []string) (*clu
 	}
 	for _, doc := range docs {
 		for _, server := range doc.Servers {
-			if node := a.Planner.Health.Node(server); node.State == cluster.NodeDown {
+			if node := a.Health.Node(server); node.State == cluster.NodeDown {
 				return nil, nodes.DownError(nodes.NodeStatus(node), nil)
 			}
 		}

@@ -75,7 +75,7 @@ func (a *Admin) hasDataOf(ctx context.Context, member, trial string) (bool, erro
 // hasBranchOf is like [Admin.hasDataOf], but for one bucket. It takes a known failover UUID from
 // one of the member's copies, and looks for that UUID in the engine's failover log.
 func (a *Admin) hasBranchOf(ctx context.Context, doc store.BucketDoc, member, trial string) (bool, error) {
-	branch, err := a.Janitor.Repairer.Sample(ctx, doc, member)
+	branch, err := a.Repairer.Sample(ctx, doc, member)
 	if err != nil || branch.UUID == 0 {
 		return false, err
 	}
@@ -94,14 +94,14 @@ func (a *Admin) hasBranchOf(ctx context.Context, doc store.BucketDoc, member, tr
 // member's own agent. This is needed because an agent joins the cluster merely by answering the
 // manager. The last argument is the temporary node name from [addressChange.trial].
 func (a *Admin) releaseAgent(ctx context.Context, member, trial string) {
-	own, _ := a.Router.Remote.Peer(member)
-	tried, _ := a.Router.Remote.Peer(trial)
+	own, _ := a.Agents.Peer(member)
+	tried, _ := a.Agents.Peer(trial)
 	if tried.Instance == "" || tried.Instance == own.Instance {
 		return
 	}
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), nodes.DismissTimeout)
 	defer cancel()
-	if err := a.Router.Remote.Leave(ctx, trial); err != nil {
+	if err := a.Agents.Leave(ctx, trial); err != nil {
 		a.Log.Warn("former_agent_not_told", "node", member, "err", err)
 	}
 }

@@ -21,7 +21,7 @@ import (
 func (a *Admin) RemoveNode(ctx context.Context, name string, removal cluster.Removal) error {
 	// Let the node load its buckets beforehand, because no failover can run during the removal. The
 	// removal repeats these steps, and reports their errors.
-	if a.checkUnused(ctx, name) == nil && !a.Planner.Health.Node(name).Gone() {
+	if a.checkUnused(ctx, name) == nil && !a.Health.Node(name).Gone() {
 		docs, _ := a.oldCopiesOn(ctx, name)
 		_ = a.Janitor.Load(ctx, name, docs)
 	}
@@ -108,10 +108,10 @@ func (a *Admin) saveOldCopies(ctx context.Context, name string, removal cluster.
 // failover, and a new poll shows that those nodes still serve the bucket without a known loss.
 func (a *Admin) isDrained(ctx context.Context, doc store.BucketDoc, name string) bool {
 	member, _ := a.Members.Member(name)
-	if !member.Drained || catalog.Lost(doc) != nil || a.Failovers.Repairer.Watch(ctx, doc) != nil {
+	if !member.Drained || catalog.Lost(doc) != nil || a.Repairer.Watch(ctx, doc) != nil {
 		return false
 	}
-	safety, err := a.Failovers.Repairer.Safety(ctx, doc, func(string) bool { return true })
+	safety, err := a.Repairer.Safety(ctx, doc, func(string) bool { return true })
 	return err == nil && len(safety.Unpolled) == 0 && len(safety.Losses) == 0 && safety.Dead == 0
 }
 
@@ -131,7 +131,7 @@ func (a *Admin) saveBucket(ctx context.Context, doc store.BucketDoc, name string
 }
 
 func (a *Admin) load(ctx context.Context, doc store.BucketDoc, name string) error {
-	if node := a.Planner.Health.Node(name); node.Gone() {
+	if node := a.Health.Node(name); node.Gone() {
 		return fmt.Errorf("it is down (%s)", node.Reason)
 	}
 	return a.Janitor.Load(ctx, name, []store.BucketDoc{doc})

@@ -76,7 +76,7 @@ func (n *Nodes) NodeStatuses() []cluster.NodeStatus {
 			continue
 		}
 		statuses[i].Agent = &cluster.NodeAgent{Addr: node.Agent, State: cluster.AgentConnecting}
-		if peer, ok := n.Router.Remote.Peer(node.Name); ok && peer.Addr == node.Agent {
+		if peer, ok := n.Agents.Peer(node.Name); ok && peer.Addr == node.Agent {
 			*statuses[i].Agent = AgentStatus(peer)
 		}
 	}

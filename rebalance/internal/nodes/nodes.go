@@ -34,6 +34,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/erase"
 	"github.com/shearpin/shearpin/rebalance/internal/health"
 	"github.com/shearpin/shearpin/rebalance/internal/mirror"
+	"github.com/shearpin/shearpin/rebalance/internal/remote"
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 	"github.com/shearpin/shearpin/rebalance/store"
 )
@@ -47,6 +48,7 @@ type Options struct {
 	// Name is the cluster's name in the configuration. It may be empty.
 	Name   string
 	Router *Router
+	Agents *remote.Agents
 	// Leadership provides the term that remote agents require of the manager that commands them.
 	Leadership *Leadership
 	// Mirror has the agents' copies of the store's records. It may be nil.
@@ -74,7 +76,10 @@ type Options struct {
 	// ListLocks has the locks for changing an engine's list of nodes.
 	ListLocks *enginecmd.KeyedLock
 	Limits    *cluster.Limits
-	Log       *slog.Logger
+	// TotalWarmup says that the timeout [cluster.Limits].Ready covers a whole warm-up, rather than
+	// the time without progress. It is true if the user has set that timeout.
+	TotalWarmup bool
+	Log         *slog.Logger
 }
 
 // Nodes holds the components that [New] creates. Its own methods are the operations that involve
@@ -123,7 +128,7 @@ func New(o Options, unguarded enginecmd.Send) *Nodes {
 		members: o.Members, store: o.Store, name: o.Name, listLocks: o.ListLocks, hangUp: o.HangUp, send: send, log: o.Log,
 		nodeList: o.NodeList, seen: map[string]SeenEngine{}, leaving: map[string]string{},
 	}
-	n.Warmups = &Warmups{send: send, limits: o.Limits, last: map[bucketOn]warmup{}}
+	n.Warmups = &Warmups{send: send, limits: o.Limits, isTotal: o.TotalWarmup, last: map[bucketOn]warmup{}}
 	n.Creator = &Creator{
 		store: o.Store, buckets: o.Buckets, reported: &n.Reported,
 		members: o.Members, router: o.Router, guard: n.Guard, mirror: o.Mirror, warmups: n.Warmups,

@@ -24,9 +24,8 @@ import (
 // that it is supposed to serve. A node that returns to the cluster loads its buckets before it is
 // supposed to serve any.
 type Warmups struct {
-	// Total says that the timeout [cluster.Limits].Ready covers a whole warm-up, rather than the
-	// time without progress. It is true if the user has set that timeout.
-	Total bool
+	// isTotal is [Options].TotalWarmup.
+	isTotal bool
 
 	send   enginecmd.Send
 	limits *cluster.Limits
@@ -59,7 +58,7 @@ const warmupShown = 3 * stall.Interval
 // Await calls work, which waits for node to load the given buckets. It cancels work when the node
 // has made no progress for Limits.Ready.
 func (w *Warmups) Await(ctx context.Context, node string, buckets []string, work func(context.Context) error) error {
-	err := stall.Limit{After: w.limits.Ready, Total: w.Total}.Run(ctx, func(ctx context.Context) (all string, err error) {
+	err := stall.Limit{After: w.limits.Ready, Total: w.isTotal}.Run(ctx, func(ctx context.Context) (all string, err error) {
 		for _, bucket := range buckets {
 			reading, err := w.read(ctx, bucketOn{bucket, node})
 			if err != nil && reading != "" { // an incomplete reading would look like progress

@@ -16,6 +16,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/capacity"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
 	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
+	"github.com/shearpin/shearpin/rebalance/internal/findings"
 	"github.com/shearpin/shearpin/rebalance/internal/health"
 	"github.com/shearpin/shearpin/rebalance/internal/nodes"
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
@@ -31,11 +32,12 @@ import (
 
 // Planner decides which map a bucket should have.
 type Planner struct {
-	Members *catalog.Members
-	Buckets *catalog.Buckets
-	Workers *nodes.Workers
-	Creator *nodes.Creator
-	Health  *health.Monitor
+	Members  *catalog.Members
+	Buckets  *catalog.Buckets
+	Findings *findings.Records
+	Workers  *nodes.Workers
+	Creator  *nodes.Creator
+	Health   *health.Monitor
 	// Send sends commands to the engines. Settings is used to look up how much disk space the
 	// configuration allows each node.
 	Send     enginecmd.Send
@@ -139,7 +141,7 @@ func (p *Planner) Make(ctx context.Context, request cluster.Request) (*cluster.P
 // unreadable. The caller passes the rebalance's target map, and the nodes that it removes from the
 // bucket.
 func (p *Planner) CheckFindings(ctx context.Context, doc store.BucketDoc, target vbmap.Map, leaving []string) error {
-	found, err := p.Buckets.Findings.Of(ctx, doc)
+	found, err := p.Findings.Of(ctx, doc)
 	if err != nil {
 		return err
 	}

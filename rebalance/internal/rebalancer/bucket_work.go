@@ -508,7 +508,7 @@ func (w *bucketWork) checkLost(ctx context.Context, lost *cluster.LostVBuckets) 
 	case w.order.AllowLoss, !kind.Balances() && len(lost.FailedOver) == 0:
 		return nil
 	}
-	config, err := w.Planner.Creator.Config(ctx, w.name)
+	config, err := w.Creator.Config(ctx, w.name)
 	if err != nil {
 		return err
 	}

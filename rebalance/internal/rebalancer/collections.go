@@ -15,7 +15,7 @@ import (
 // So during a conflict, an automatic rebalance or a [RequestedRebuild] is limited to moving
 // replicas, and any other rebalance is refused.
 func (w *bucketWork) checkCollections(ctx context.Context) error {
-	if err := w.Buckets.Publisher.SettleSoon(ctx, w.name); err != nil { // the stored record of conflicts may be 30 s old
+	if err := w.Publisher.SettleSoon(ctx, w.name); err != nil { // the stored record of conflicts may be 30 s old
 		w.Log.With("part", "rebalancer", "bucket", w.name).Warn("collections_not_shared", "err", err)
 	}
 	doc, err := w.Buckets.Look(ctx, w.name)
@@ -36,7 +36,7 @@ func (w *bucketWork) checkCollections(ctx context.Context) error {
 // recheckCollections refuses to move an active copy if the servers' collections have been found to
 // conflict since the move was planned. See [bucketWork.checkCollections] for the danger.
 func (w *bucketWork) recheckCollections(plan move.Plan) error {
-	if conflict := w.Buckets.Publisher.NewConflict(w.name); conflict != nil && plan.Old.Active() != plan.New.Active() {
+	if conflict := w.Publisher.NewConflict(w.name); conflict != nil && plan.Old.Active() != plan.New.Active() {
 		return conflictRefusal(conflict)
 	}
 	return nil

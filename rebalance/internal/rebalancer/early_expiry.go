@@ -18,7 +18,7 @@ func (w *bucketWork) checkExpiry(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if shortens, err := w.Planner.Creator.ShortensNewCopies(ctx, doc); err != nil || !shortens {
+	if shortens, err := w.Creator.ShortensNewCopies(ctx, doc); err != nil || !shortens {
 		return err
 	}
 	if w.order.RefusesExpiry {

@@ -25,7 +25,7 @@ func (w *bucketWork) restrict(ctx context.Context, doc store.BucketDoc, target v
 	if w.order.Kind == KeepCopy {
 		return w.fillChosen(ctx, doc, target)
 	}
-	found, err := w.Buckets.Findings.Of(ctx, doc)
+	found, err := w.Findings.Of(ctx, doc)
 	if err != nil || len(found.Restricted()) == 0 {
 		return target, err
 	}
@@ -53,7 +53,7 @@ func (w *bucketWork) restrict(ctx context.Context, doc store.BucketDoc, target v
 // recheckFindings returns an error if a planned move is no longer safe, because the vbucket's
 // copies have turned out to differ or to be unreadable in the meantime.
 func (w *bucketWork) recheckFindings(plan move.Plan) error {
-	if w.order.Kind == KeepCopy || w.Buckets.Findings.Known(w.name, plan.VB, plan.Old).Allows(plan.Old, plan.New) {
+	if w.order.Kind == KeepCopy || w.Findings.Known(w.name, plan.VB, plan.Old).Allows(plan.Old, plan.New) {
 		return nil
 	}
 	return cluster.ErrCopiesInDoubt

@@ -195,7 +195,7 @@ func (w *bucketWork) prepareChoice(ctx context.Context) error {
 			}
 		}
 	}
-	found, err := w.Buckets.Findings.Of(ctx, doc)
+	found, err := w.Findings.Of(ctx, doc)
 	if err != nil {
 		return err
 	}
@@ -206,7 +206,7 @@ func (w *bucketWork) prepareChoice(ctx context.Context) error {
 	if err := w.acceptLosses(ctx, doc, found, node, vbs); err != nil {
 		return err
 	}
-	return w.Buckets.Findings.Update(ctx, doc, func(found findings.Bucket) error {
+	return w.Findings.Update(ctx, doc, func(found findings.Bucket) error {
 		for _, vb := range vbs {
 			found[vb] = found[vb].Chosen(doc.Map[vb], node)
 		}

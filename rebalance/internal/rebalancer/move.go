@@ -321,7 +321,7 @@ func (env moveEnv) commit(c *actors.Context, e move.Commit, recorded <-chan erro
 		recorded = env.recordSources(c, e.Plans...)
 	}
 	changes := changesOf(e.Plans)
-	publish := env.Buckets.Publisher.ReplicaAdded
+	publish := env.Publisher.ReplicaAdded
 	for _, plan := range e.Plans {
 		if plan.MovesActive() || len(plan.Drop) > 0 {
 			publish = env.Buckets.Changed

@@ -13,10 +13,12 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
 	"github.com/shearpin/shearpin/rebalance/internal/compaction"
+	"github.com/shearpin/shearpin/rebalance/internal/findings"
 	"github.com/shearpin/shearpin/rebalance/internal/health"
 	"github.com/shearpin/shearpin/rebalance/internal/janitor"
 	"github.com/shearpin/shearpin/rebalance/internal/nodes"
 	"github.com/shearpin/shearpin/rebalance/internal/planner"
+	"github.com/shearpin/shearpin/rebalance/internal/publish"
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
@@ -24,12 +26,15 @@ import (
 
 // Parts are the dependencies of a rebalance.
 type Parts struct {
-	Limits  *cluster.Limits
-	Log     *slog.Logger
-	Members *catalog.Members
-	Buckets *catalog.Buckets
+	Limits    *cluster.Limits
+	Log       *slog.Logger
+	Members   *catalog.Members
+	Buckets   *catalog.Buckets
+	Findings  *findings.Records
+	Publisher *publish.Publisher
 
 	Workers *nodes.Workers
+	Creator *nodes.Creator
 	Router  *nodes.Router
 	Guard   *nodes.Guard
 	Health  *health.Monitor

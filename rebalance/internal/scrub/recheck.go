@@ -16,7 +16,7 @@ import (
 func (p *process) recheck(ctx context.Context, docs []store.BucketDoc) (hasRead bool, err error) {
 	chains := map[vbucket]vbmap.Chain{}
 	for _, doc := range docs {
-		found, failed := p.Buckets.Findings.Of(ctx, doc)
+		found, failed := p.Findings.Of(ctx, doc)
 		err = errors.Join(err, failed)
 		for vb, f := range found {
 			if f.NeedsCheck(doc.Map[vb]) {
@@ -42,7 +42,7 @@ func (p *process) recheckOne(ctx context.Context, at vbucket, chain vbmap.Chain,
 	if _, hasRead = p.compareUnless(ctx, at, mustYield); !hasRead {
 		return false
 	}
-	if f := p.Buckets.Findings.Known(at.bucket, at.vb, chain); f.NeedsCheck(chain) {
+	if f := p.Findings.Known(at.bucket, at.vb, chain); f.NeedsCheck(chain) {
 		p.rechecks.handleStillOpen(at, began, time.Now(), slices.ContainsFunc(chain, f.IsUnreadable))
 	}
 	return true

@@ -25,6 +25,7 @@ import (
 	"github.com/shearpin/shearpin/actors/task"
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
+	"github.com/shearpin/shearpin/rebalance/internal/findings"
 	"github.com/shearpin/shearpin/rebalance/internal/health"
 	"github.com/shearpin/shearpin/rebalance/internal/maintenance"
 	"github.com/shearpin/shearpin/rebalance/internal/maxttl"
@@ -56,6 +57,7 @@ const (
 type Scrubber struct {
 	Store       store.Store
 	Buckets     *catalog.Buckets
+	Findings    *findings.Records
 	Members     *catalog.Members
 	Maintenance *maintenance.Window
 	Health      *health.Monitor
@@ -83,7 +85,7 @@ func (s *Scrubber) read(ctx context.Context, bucket string) (progress, error) {
 func (s *Scrubber) Status(ctx context.Context, doc store.BucketDoc) (*cluster.Comparison, error) {
 	interval := s.Interval()
 	isCompared := interval > 0 && hasReplicas(doc)
-	found, err := s.Buckets.Findings.Of(ctx, doc)
+	found, err := s.Findings.Of(ctx, doc)
 	if err != nil || (!isCompared && len(found.Open()) == 0) {
 		return nil, err
 	}
@@ -174,7 +176,7 @@ func (p *process) HandleInfo(c *actors.Context, msg any) error {
 // each bucket, it compares the copies of the next vbucket, if one is due. It then checks at most
 // one vbucket with a known problem again: see [process.recheck].
 func (p *process) round(ctx context.Context) (pause time.Duration, err error) {
-	if p.Interval() == 0 && p.Buckets.Findings.IsEmpty() {
+	if p.Interval() == 0 && p.Findings.IsEmpty() {
 		p.rechecks = rechecks{}
 		return maxPollInterval, nil
 	}
@@ -233,7 +235,7 @@ func (p *process) advance(ctx context.Context, bucket string, gap time.Duration,
 	if f.limits, err = p.Comparer.MaxTTLs(ctx, f.doc); err != nil {
 		return false, err
 	}
-	if f.found, err = p.Buckets.Findings.Of(ctx, f.doc); err != nil {
+	if f.found, err = p.Findings.Of(ctx, f.doc); err != nil {
 		return false, err
 	}
 	r, err := p.read(ctx, bucket)
