@@ -11,7 +11,7 @@
 //   - testdata/settings has a store with settings that only commands can make.
 //   - testdata/agents is a session whose manager and agents may be of different releases.
 //
-// The sessions give the answers of release 1.3, and each archive was recorded at the release that
+// The sessions give the answers of release 1.4, and each archive was recorded at the release that
 // introduced its format. Configuration keys, the folder of init, the records of gaps and the layout
 // in etcd are recorded beside their packages. Do not adapt a recording to a change: if it fails,
 // programs and clusters in use would fail too. The only exception is the correction of a wrong
