@@ -20,9 +20,9 @@ import (
 // hearing from every server.
 func (v *view) canResume() bool {
 	own := v.copies[v.chain.Active()]
-	// An earlier repair that couldn't decide, or the agent's fence, may have set the active to
-	// dead.
-	isClosed := (own.State == mcbp.VBucketActive && !own.Serves) || own.State == mcbp.VBucketDead
+	// An earlier repair that couldn't decide has set the restarted active to dead. Any other dead
+	// copy may be left from a takeover, whose new active is silent.
+	isClosed := (own.State == mcbp.VBucketActive && !own.Serves) || (own.State == mcbp.VBucketDead && own.Unadmitted)
 	// A move may have made a silent copy active.
 	wasMoving := len(v.fastForward) > 0 && !v.fastForward.Equal(v.chain)
 	return own.Intact && isClosed && !wasMoving && slices.ContainsFunc(v.chain.Replicas(), v.isWitness)

@@ -140,7 +140,8 @@ func (w *world) hasIntactActive(at vbucket) bool {
 	chain := doc.Map[at.vb]
 	up := w.nodesThatAre(working, chain.Members())
 	return !w.cleanSince.IsZero() && w.bucket(at.bucket).Kind != rebalance.Ephemeral && doc.Target == nil &&
-		len(up) > 1 && up[0] == chain.Active() && w.manager.Maintenance() == nil
+		len(up) > 1 && up[0] == chain.Active() && w.manager.Maintenance() == nil &&
+		w.fences.Load() == 0 // a copy that was fenced before its stop looks as if a silent node had taken it over
 }
 
 // hasCopiesOutsideChains reports whether a bucket's failover may be unsafe because of a copy that
