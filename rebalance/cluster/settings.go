@@ -180,9 +180,6 @@ type BucketChange struct {
 	// Waiting lists the nodes that have not answered, sorted. The change is applied to each of them
 	// when it returns.
 	Waiting []string `json:"waiting,omitempty"`
-	// Serving lists those of Waiting that may still be serving a flushed bucket's old documents.
-	// Only a manager with release 1.3 sets it. This release fails with [ErrMayBeServing] instead.
-	Serving []string `json:"serving,omitempty"`
 	// Limits has warnings about the consequences of the change, such as:
 	//   - restrictions that follow from a new number of replicas, as in [BucketStatus].Limits;
 	//   - a new quota that is too low for the bucket's data on some node;

@@ -17,7 +17,6 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/console"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/serve"
 	"github.com/shearpin/shearpin/rebalance/internal/advice"
-	"github.com/shearpin/shearpin/rebalance/internal/problems"
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
 	"github.com/shearpin/shearpin/rebalance/internal/users"
 	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
@@ -337,9 +336,6 @@ func (c *bucketsDeleteCommand) run(s streams) int {
 func showErased(screen *console.Console, done string, change rebalance.BucketChange) {
 	screen.Step(fmt.Sprintf("%s: %d documents are gone", done, change.Documents))
 	showPending(screen, change.Waiting)
-	if len(change.Serving) > 0 {
-		screen.Step("warning: " + problems.Unflushed(change.Serving))
-	}
 }
 
 type bucketsIgnoreCommand struct {

@@ -62,15 +62,15 @@ func ofErasing(s cluster.Status) (all List) {
 		p = p.in(e.Bucket).on(e.Nodes...).preventing("").because("%s has yet to erase old copies of %s", advice.And(e.Nodes), e.Bucket)
 		all = append(all, p)
 		if len(e.Serving) > 0 {
-			all = append(all, Warning(p.Kind, "%s: %s", e.Bucket, Unflushed(e.Serving)).in(e.Bucket).on(e.Serving...).partOf(p))
+			all = append(all, Warning(p.Kind, "%s: %s", e.Bucket, unflushed(e.Serving)).in(e.Bucket).on(e.Serving...).partOf(p))
 		}
 	}
 	return all
 }
 
-// Unflushed returns the warning for nodes that were unreachable when a bucket was flushed, and may
+// unflushed returns the warning for nodes that were unreachable when a bucket was flushed, and may
 // still be accepting writes that the flush will erase.
-func Unflushed(nodes []string) string {
+func unflushed(nodes []string) string {
 	return advice.And(nodes) +
 		" may still serve clients. Writes that are acknowledged there will be erased as soon as the manager regains contact"
 }
