@@ -60,6 +60,8 @@ type Params struct {
 	// that all are equal. If it is set, each node gets roughly its share of the data, as long as
 	// that costs no extra copies or changes of actives and keeps the counts balanced.
 	Sizes []int64
+	// Reorder lets Generate change a map that is balanced except for the order of its replicas.
+	Reorder bool
 	// Seed breaks ties between equally good maps. Equal parameters give equal maps.
 	Seed uint64
 }
@@ -91,6 +93,8 @@ var ErrParams = errors.New("vbmap: unusable parameters")
 //   - Within these limits, getting there from the current map takes few new copies and few changes
 //     of actives ([Cost]), and that work is spread evenly over the nodes. If the current map
 //     already has all these properties, it is returned unchanged.
+//   - If the map changes anyway, or Reorder is set, the replicas are ordered so that a failover
+//     would share a node's actives about evenly among the nodes that have their replicas.
 //
 // The error wraps [ErrParams].
 func Generate(p Params) (Map, error) {
@@ -109,7 +113,11 @@ func Generate(p Params) (Map, error) {
 			best = blind
 		}
 	}
-	return best.chains(), nil
+	m := best.chains()
+	if p.Reorder || len(Diff(p.Current, m)) > 0 {
+		p.evenOutOrder(m)
+	}
+	return m, nil
 }
 
 // best returns the best plan found.

@@ -144,7 +144,7 @@ func (p *plan) byActive() [][]int {
 //
 // Existing copies come first and keep their order, so that a chain isn't changed needlessly. New
 // replicas follow. They are ordered so that each node is the first replica about equally often,
-// because a failover promotes the first of several equally good replicas.
+// which leaves little to do for [Params.evenOutOrder].
 func (p *plan) chains() Map {
 	m := make(Map, p.params.VBuckets)
 	first := make([]int, len(p.nodes))

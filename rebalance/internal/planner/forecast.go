@@ -154,7 +154,11 @@ func (p *ForecastProcess) next(c *actors.Context) {
 		if !p.isNeeded(f) {
 			return forecastMade{}
 		}
-		target, err := p.Planner.Target(ctx, f.doc, f.nodes, nil)
+		// The order of the replicas alone doesn't make a bucket unbalanced. Earlier releases have left
+		// it uneven, and an unbalanced cluster gives no machine permission to reboot.
+		params := p.Planner.params(ctx, f.doc, f.nodes, nil)
+		params.Reorder = false
+		target, err := vbmap.Generate(params)
 		if err != nil {
 			p.Log.Debug("moves_not_counted", "bucket", f.doc.Name, "err", err)
 			return forecastMade{}

@@ -189,7 +189,7 @@ func (p *Planner) draft(ctx context.Context, request cluster.Request) (draft, er
 		}
 		has := p.survey(ctx, name, lists.Union(doc.Servers, settings.NamesOf(kept)))
 		items := itemsOf(doc, func(node string, vb uint16) (uint64, bool) { size, ok := has[node].Copies[vb]; return size.Items, ok })
-		target, err := p.Target(ctx, doc, kept, items)
+		target, err := vbmap.Generate(p.params(ctx, doc, kept, items))
 		if err != nil {
 			return draft{}, err
 		}
@@ -234,21 +234,17 @@ func (p *Planner) CheckRoom(ctx context.Context, request cluster.Request) error 
 	return shortage(capacity.Judge(judged))
 }
 
-// Target returns the map that spreads a bucket over the nodes in kept. If all document counts are
-// known, each node gets about the same number of documents.
-func (p *Planner) Target(ctx context.Context, doc store.BucketDoc, kept []cluster.Node, items map[uint16]uint64) (vbmap.Map, error) {
-	return vbmap.Generate(p.params(ctx, doc, kept, items))
-}
-
+// params returns the parameters of the map that spreads a bucket over the nodes in kept. If all
+// document counts are known, each node gets about the same number of documents.
 func (p *Planner) params(ctx context.Context, doc store.BucketDoc, kept []cluster.Node, items map[uint16]uint64) vbmap.Params {
 	return vbmap.Params{
-		VBuckets: doc.VBuckets, Replicas: doc.Replicas, Nodes: Places(kept), Seed: p.Seed,
+		VBuckets: doc.VBuckets, Replicas: doc.Replicas, Nodes: Places(kept), Seed: p.Seed, Reorder: true,
 		Current: doc.Map, Past: p.pastMaps(ctx, doc), Sizes: sizesOf(doc, items),
 	}
 }
 
-// QueryTarget is like [Planner.Target], but asks the servers for the document counts, and for the
-// old copies on the nodes that have just joined.
+// QueryTarget returns the map that spreads a bucket over the nodes in kept. It asks the servers for
+// the document counts, and for the old copies on the nodes that have just joined.
 func (p *Planner) QueryTarget(ctx context.Context, doc store.BucketDoc, kept []cluster.Node, joined []string) (vbmap.Map, error) {
 	// Ignore errors: an unresponsive node only makes the estimate incomplete.
 	answers, _ := p.Workers.QueryWithItems(ctx, doc.Name, doc.Servers)
