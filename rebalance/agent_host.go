@@ -121,9 +121,9 @@ func (a *Agent) Reconfigure(config AgentConfig) (restart []string, err error) {
 // Nodes hand over one at a time, so HandOver may have to wait for another node. Overlapping calls
 // for the same node share one handover.
 //
-// HandOver returns by the deadline of ctx, or within 1 min if ctx has no deadline. No move starts
-// in the last 8 s. HandOver also gives up after 10 s without an answer from a leader, unless a
-// leader has told it to wait.
+// HandOver returns by the deadline of ctx. If ctx has no deadline, it returns once no active has
+// moved for 1 min, or after 5 min in all. No move starts in the last 8 s. HandOver also gives up
+// after 10 s without an answer from a leader, unless a leader has told it to wait.
 //
 // # Afterwards
 //

@@ -28,7 +28,7 @@ type engineCommand struct {
 	Former string `name:"former-password-file" placeholder:"FILE" help:"With --wait, also wait until the engine rejects the password in FILE."`
 
 	HandOver bool         `help:"Start nothing, but have the node's actives moved away, and wait until the engine may stop. Machines take turns. For patching tools, ExecStop and preStop hooks; also looks for agent.yaml in /etc/shearpin. Exits with 1 if the handover is declined or incomplete."`
-	Timeout  *timing.Span `placeholder:"T" help:"How long --hand-over may take (1m). No move starts in the last 8s. 0 and infinity mean 1h, or 9m for a certain stop."`
+	Timeout  *timing.Span `placeholder:"T" help:"How long --hand-over may take. Default: 1m, and up to 5m while actives keep moving. No move starts in the last 8s. 0 and infinity mean 1h, or 9m for a certain stop."`
 	Certain  *bool        `negatable:"" help:"With --hand-over: the engine will stop whatever the result, as in a stop hook. Otherwise the call asks for permission, and waits until the cluster can spare the machine. By default, only calls in ExecStop count as certain. A call in a pod also hands over at once, but fails if the cluster can't spare the machine."`
 
 	// RecordErrors is an internal flag that names the engine's folder. With it, this process starts
@@ -145,10 +145,9 @@ const (
 	longestCertainStop = 9 * time.Minute
 )
 
+// timeout returns the limit that --timeout sets. The flag must have been given.
 func (c *engineCommand) timeout(kind handover.Kind) time.Duration {
 	switch {
-	case c.Timeout == nil:
-		return handover.DefaultTimeout
 	case *c.Timeout > 0:
 		return time.Duration(*c.Timeout)
 	case kind == handover.Permission:
@@ -166,11 +165,14 @@ func (c *engineCommand) handOver(file *config.Agent, s streams) int {
 	}
 	call := c.call(os.Getenv)
 	call.OnQueued = func(reason string) { fmt.Fprintln(s.err, "waiting:", reason) }
-	timeout := c.timeout(call.Kind)
 	ctx, done := interruptible(s)
 	defer done()
-	ctx, cancel := context.WithTimeoutCause(ctx, timeout, fmt.Errorf("timed out after %v", timeout))
-	defer cancel()
+	if c.Timeout != nil {
+		timeout := c.timeout(call.Kind)
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeoutCause(ctx, timeout, fmt.Errorf("timed out after %v", timeout))
+		defer cancel()
+	}
 	folder := handover.Folder(file.Resolve(file.Daemon.Folder))
 	if err := call.Ask(ctx, folder); err != nil {
 		return fail(withDiskAdvice(err, file.Node), exitFailed, s)

@@ -46,6 +46,6 @@ func TestAHandoverWithoutALimitEndsBeforeSystemdKillsIt(t *testing.T) {
 	var limit timing.Span
 	require.NoError(t, limit.UnmarshalText(regexp.MustCompile(`TimeoutStopSec=(.*)`).FindSubmatch(unit)[1]))
 	timeout := (&engineCommand{Timeout: new(timing.Span)}).timeout(handover.Certain)
-	assert.Greater(t, timeout, handover.DefaultTimeout)
+	assert.Greater(t, timeout, handover.LongestDefault)
 	assert.Less(t, timeout, time.Duration(limit))
 }

@@ -89,7 +89,10 @@ func (e *ending) deadline(box Mailbox, asked request) time.Time {
 	isOver := asked.HasEnded || (asked.IsLocked && now.Before(asked.Deadline) && box.hasNoCaller())
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	if own := now.Add(asked.Deadline.Sub(now)); asked.ID != e.asked.ID || (!asked.Deadline.Equal(e.asked.Deadline) && own.Before(e.at)) {
+	own := now.Add(asked.Deadline.Sub(now))
+	// A caller that is still waiting may put its deadline off. The end of a call never does.
+	hasMoved := !asked.Deadline.Equal(e.asked.Deadline) && (!asked.HasEnded || own.Before(e.at))
+	if asked.ID != e.asked.ID || hasMoved {
 		e.at = own
 	}
 	if isOver && now.Before(e.at) {

@@ -20,8 +20,10 @@ import (
 )
 
 const (
-	// DefaultTimeout applies if the caller's context has no deadline.
+	// DefaultTimeout applies if the caller's context has no deadline. It starts again whenever
+	// actives have moved, but the whole call takes at most LongestDefault.
 	DefaultTimeout = time.Minute
+	LongestDefault = 5 * time.Minute
 	// Expiry is how long a [Stop] stays valid after its deadline, which gives the engine time to
 	// shut down. If the engine is still running after that, the shutdown is assumed to have been
 	// called off.
@@ -52,6 +54,9 @@ type Answer struct {
 	IsExpendable bool `json:"expendable,omitempty"`
 	// Queued says what the handover is waiting for.
 	Queued string `json:"queued,omitempty"`
+	// Moved counts the actives that this leader has moved off the node. Managers and agents with
+	// release 1.4 leave it out, so a call through them keeps its first deadline.
+	Moved int `json:"moved,omitempty"`
 	// Kind repeats the [Kind] of the request to stop, to confirm that the leader has understood it.
 	// A caller with release 1.3 warns if it is missing.
 	Kind Kind `json:"kind,omitempty"`
@@ -81,20 +86,17 @@ type Call struct {
 
 // Ask asks the leader to move the node's actives away, and waits for the final answer. An error
 // says why the handover is incomplete, or why the engine shouldn't stop now. Calls that overlap
-// share one handover.
+// share one handover. A deadline of ctx is a hard limit. Without one, [DefaultTimeout] applies.
 //
 // A call for [Permission] fails if a call of another [Kind] is under way. If its process dies, the
 // agent treats the request as ended.
 func (c Call) Ask(ctx context.Context, box Mailbox) error {
-	if _, hasDeadline := ctx.Deadline(); !hasDeadline {
-		var cancel context.CancelFunc
-		ctx, cancel = context.WithTimeout(ctx, DefaultTimeout)
-		defer cancel()
-	}
 	if other := pending(box); c.yieldsTo(other.Stop) && !other.HasEnded && time.Now().Before(other.Deadline) {
 		return errStoppingAnyway
 	}
-	w := waiter{Call: c, box: box}
+	ctx, limit := withLimit(ctx)
+	defer limit.stop()
+	w := waiter{Call: c, box: box, limit: limit}
 	if c.Kind == Permission {
 		if box.isFull() && len(box.read(AnswerFile)) == 0 {
 			return fmt.Errorf("the handover can't be requested: %w", errDiskFull)
@@ -104,7 +106,7 @@ func (c Call) Ask(ctx context.Context, box Mailbox) error {
 			w.own.IsLocked = true
 		}
 	}
-	if err := w.post(ctx); err != nil {
+	if err := w.post(); err != nil {
 		return err
 	}
 	err := w.await(ctx)
@@ -138,8 +140,9 @@ func (c Call) yieldsTo(other Stop) bool {
 // waiter is a call in progress.
 type waiter struct {
 	Call
-	box Mailbox
-	own request
+	box   Mailbox
+	own   request
+	limit *limit
 	// last is the leader's latest answer. The field heard is when we last received an answer or
 	// sent a request, and is the starting point for [maxSilence].
 	last  delivery
@@ -148,11 +151,23 @@ type waiter struct {
 	// no longer applies: we may be queued behind the reboot of the only manager's machine, during
 	// which no answers arrive.
 	queued string
+	// moved is the last [Answer].Moved for which the call has been prolonged.
+	moved int
 }
 
-func (w *waiter) post(ctx context.Context) error {
+// prolong gives a handover that makes progress more time, and tells the leader if the request in
+// the mailbox is this call's.
+func (w *waiter) prolong(isOwn bool) {
+	w.moved = w.last.Moved
+	if w.moved > 0 && w.limit.restart() && isOwn {
+		w.own.Deadline = w.limit.deadline
+		_ = put(w.box, RequestFile, w.own) // the leader then answers by the earlier deadline
+	}
+}
+
+func (w *waiter) post() error {
 	w.own.Stop, w.heard = Stop{ID: rand.Text(), BySystemd: w.BySystemd, Kind: w.Kind}, time.Now()
-	w.own.Deadline, _ = ctx.Deadline()
+	w.own.Deadline = w.limit.deadline
 	if err := put(w.box, RequestFile, w.own); err != nil {
 		return fmt.Errorf("the handover can't be requested: %w", err)
 	}
@@ -177,9 +192,11 @@ func (w *waiter) await(ctx context.Context) error {
 			// Another caller's request has replaced ours in the mailbox, and has failed. That
 			// caller may just have had an earlier deadline, so post our request again.
 			w.last = delivery{}
-			if err := w.post(ctx); err != nil {
+			if err := w.post(); err != nil {
 				return err
 			}
+		case w.last.Moved != w.moved:
+			w.prolong(isOwn)
 		case w.queued == "" && time.Since(w.heard) >= maxSilence:
 			if w.box.isFull() {
 				return fmt.Errorf("no answer has arrived for %v, probably because the agent can't write it: %w", maxSilence, errDiskFull)

@@ -54,6 +54,32 @@ func TestTheWaitIsBounded(t *testing.T) {
 	})
 }
 
+func TestOnlyProgressProlongsTheDefaultTimeout(t *testing.T) {
+	for name, c := range map[string]struct{ timeout, movesFor, want time.Duration }{
+		"steady moves":         {0, time.Hour, LongestDefault},
+		"moves that get stuck": {0, 90 * time.Second, 90*time.Second + DefaultTimeout},
+		"the caller's timeout": {2 * time.Minute, time.Hour, 2 * time.Minute},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			ctx, r, began := t.Context(), NewRelay(""), time.Now()
+			if c.timeout > 0 {
+				var cancel context.CancelFunc
+				ctx, cancel = context.WithTimeout(ctx, c.timeout)
+				defer cancel()
+			}
+			var told time.Time
+			result := ask(ctx, r)
+			for ; len(result) == 0; actortest.Elapse(time.Second) {
+				told = r.Mark().Deadline
+				require.NoError(t, r.Deliver(Answer{ID: r.Mark().ID, Moved: int(min(time.Since(began), c.movesFor) / (30 * time.Second))}))
+			}
+			require.ErrorIs(t, <-result, context.DeadlineExceeded, name)
+			assert.WithinDuration(t, began.Add(c.want), time.Now(), time.Second, name)
+			assert.WithinDuration(t, began.Add(c.want), told, time.Second, "%s: the leader knows the deadline", name)
+		})
+	}
+}
+
 func TestAMarkEnds(t *testing.T) {
 	for name, end := range map[string]func(*Relay, string) error{
 		"expired":   func(*Relay, string) error { actortest.Elapse(2 * time.Second); return nil },

@@ -28,7 +28,8 @@ const (
 type Stop struct {
 	ID string `json:"id"`
 	// Deadline is when [Call.Ask] gives up waiting for the leader's answer. If Ask returns earlier,
-	// it sets Deadline to the current time, to tell the leader that nobody is waiting.
+	// it sets Deadline to the current time, to tell the leader that nobody is waiting. It may also
+	// put the deadline off: see [DefaultTimeout].
 	Deadline time.Time `json:"deadline"`
 	// BySystemd means that systemd has already begun to stop the engine. The leader then treats the
 	// coming outage as a planned restart even if the handover fails, and delays an automatic

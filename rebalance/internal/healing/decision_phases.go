@@ -135,6 +135,9 @@ type stopProgress struct {
 	release release
 	// answered is when the latest answer, interim or final, was sent to the node.
 	answered time.Time
+	// actives is how many actives the node has. moved counts those that it has lost since its
+	// handover began, which tells the caller that the handover is making progress.
+	actives, moved int
 }
 
 // hasTurn reports whether it is this node's turn to stop. Nodes stop one at a time, so all others
@@ -241,6 +244,14 @@ func (m *memory) observeMarks(f *facts) {
 			progress.calledAt = f.At
 		}
 		progress.id, progress.kind = n.Machine.Stop.ID, n.Machine.Stop.Kind
+		actives := 0
+		for _, doc := range f.Buckets {
+			actives += len(activesOn(doc, n.Name))
+		}
+		if progress.phase.hasBegun() {
+			progress.moved += max(progress.actives-actives, 0)
+		}
+		progress.actives = actives
 		stops[n.Name] = progress
 	}
 	m.stops = stops

@@ -27,7 +27,8 @@
 //   - The caller is the program that is about to stop the engine, and its call is one request to
 //     the leader. Package handover has the caller's side.
 //   - A node's mark is that request as it appears in the reports of the node's agent. The mark has
-//     a deadline, at which the caller stops waiting.
+//     a deadline, at which the caller stops waiting. By default, the caller puts it off while the
+//     leader's interim answers show that actives are moving.
 //   - A stop is of one of three kinds: see [handover.Kind]. A certain stop happens whatever the
 //     answer is. A call for permission obeys the answer. An advisory stop hands over like a certain
 //     stop, but its answer also says whether the cluster can spare the machine.

@@ -75,7 +75,7 @@ func (p *process) serveStops(c *actors.Context, d *decision) {
 		})
 	}
 	for name, progress := range p.memory.stops {
-		a := handover.Answer{ID: progress.id, Kind: progress.kind}
+		a := handover.Answer{ID: progress.id, Kind: progress.kind, Moved: progress.moved}
 		if why := d.queued[name]; why != nil {
 			progress.err, a.Queued = why, why.Error()
 		}

@@ -154,8 +154,8 @@ func (p *ForecastProcess) next(c *actors.Context) {
 		if !p.isNeeded(f) {
 			return forecastMade{}
 		}
-		// The order of the replicas alone doesn't make a bucket unbalanced. Earlier releases have left
-		// it uneven, and an unbalanced cluster gives no machine permission to reboot.
+		// The order of the replicas alone doesn't make a bucket unbalanced. Earlier releases have
+		// left it uneven, and an unbalanced cluster gives no machine permission to reboot.
 		params := p.Planner.params(ctx, f.doc, f.nodes, nil)
 		params.Reorder = false
 		target, err := vbmap.Generate(params)

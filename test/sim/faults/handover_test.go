@@ -145,6 +145,23 @@ func TestHandoverMakesARebootInvisible(t *testing.T) {
 	}
 }
 
+func TestHandoverGoesOnWhileActivesKeepMoving(t *testing.T) {
+	race.Slow(t)
+	withHandovers(t, manyBuckets, func(t *testing.T, w *world) {
+		result := make(chan error, 1)
+		go func() { result <- w.machines["n1"].agent.HandOver(t.Context()) }()
+		for range 2 {
+			w.awaitMoves()
+			run := w.manager.CurrentRun()
+			require.NoError(t, run.Pause(t.Context()))
+			elapse(40 * time.Second)
+			require.NoError(t, run.Resume(t.Context()))
+		}
+		require.NoError(t, <-result)
+		w.steps("stop n1, kill-agent n1")
+	})
+}
+
 func TestHandoverLengthensNoDelay(t *testing.T) {
 	race.Slow(t)
 	withHandovers(t, "orders", func(t *testing.T, w *world) {
