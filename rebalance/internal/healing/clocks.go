@@ -27,8 +27,9 @@ func (p *process) checkClocks(c *actors.Context) {
 	})
 }
 
-// prepareEvacuation makes way for a [clockStep] or a [diskStep]. It also stores a
+// prepareEvacuation makes way for a step that [kind.evacuates] a node. It also stores a
 // [catalog.Failback] with the node's actives, so that the node gets them back once it is healthy.
+// A [flapStep] counts as a crash, which doubles the delay of the node's next failback.
 func (s *Service) prepareEvacuation(ctx context.Context, next *step) error {
 	if next.basis.Run.Yields() {
 		if err := s.Orchestrator.Yield(ctx); err != nil {
@@ -38,7 +39,11 @@ func (s *Service) prepareEvacuation(ctx context.Context, next *step) error {
 	name := next.nodes[0]
 	return s.edit(ctx, func(h *catalog.Healing) {
 		for _, doc := range named(next.basis.Buckets, next.order.Buckets) {
-			h.AddFailback(catalog.Failback{Node: name, Bucket: doc.Name, VBuckets: activesOn(doc, name)})
+			if owed := (catalog.Failback{Node: name, Bucket: doc.Name, VBuckets: activesOn(doc, name)}); next.kind == flapStep {
+				h.ExpectFailback(owed, next.basis.At)
+			} else {
+				h.AddFailback(owed)
+			}
 		}
 	})
 }

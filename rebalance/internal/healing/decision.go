@@ -22,6 +22,7 @@ var priorities = []func(*decision){
 	(*decision).offerHandover,
 	(*decision).offerClockHandover,
 	(*decision).offerDiskHandover,
+	(*decision).offerFlapHandover,
 	forWanted((*decision).offerAddresses),
 	forWanted((*decision).offerFailover),
 	func(d *decision) { d.offerReturns(true) }, // the returns that restore missing replicas
@@ -104,6 +105,7 @@ const (
 	handoverStep kind = "handover"
 	clockStep    kind = "handover because of a wrong clock"
 	diskStep     kind = "handover because of a bad disk"
+	flapStep     kind = "handover because of repeated outages"
 	persistStep  kind = "wait for the disks after a handover"
 	leaveStep    kind = "failover after a handover"
 
@@ -128,7 +130,7 @@ func (k kind) isAutomatic() bool {
 
 // evacuates reports whether steps of this kind move the actives off a node that has a fault, and
 // hasn't asked to stop.
-func (k kind) evacuates() bool { return k == clockStep || k == diskStep }
+func (k kind) evacuates() bool { return k == clockStep || k == diskStep || k == flapStep }
 
 // isForStop reports whether steps of this kind prepare a node for a planned stop of its engine.
 func (k kind) isForStop() bool { return k == handoverStep || k == persistStep || k == leaveStep }

@@ -29,7 +29,11 @@ func (d *decision) offerEvacuation(k kind, name, reason string) {
 			if k == diskStep { // its bad disk makes the node unhealthy
 				obstacles = lists.Exclude(obstacles, name)
 			}
-			if swaps := d.successors(name, doc); swaps != nil && len(obstacles) == 0 {
+			var spared []string
+			if k == flapStep { // or two flapping nodes would keep passing the same actives to each other
+				spared = d.Flapping
+			}
+			if swaps := d.successors(name, doc, spared...); swaps != nil && len(obstacles) == 0 {
 				order.Buckets, order.Failbacks = append(order.Buckets, doc.Name), append(order.Failbacks, swaps...)
 			}
 		}

@@ -99,12 +99,16 @@ func activesOn(doc store.BucketDoc, name string) (vbs []uint16) {
 // from it. It spreads the actives evenly over the other nodes.
 //
 // A replica isn't eligible if its node is full or has a wrong clock, or if it is unreadable or may
-// have wrong documents. Vbuckets with no eligible replica are left out of the result.
-func (f *facts) successors(name string, doc store.BucketDoc) (swaps []catalog.Failback) {
-	unfit := append(f.names(func(n node) bool { return n.IsFullFor(doc.Name) || n.WrongClock != 0 }), name)
+// have wrong documents. Nor are the replicas on the spared nodes. Vbuckets with no eligible replica
+// are left out of the result. A flapping node is only chosen if there is no other.
+func (f *facts) successors(name string, doc store.BucketDoc, spared ...string) (swaps []catalog.Failback) {
+	unfit := slices.Concat(f.names(func(n node) bool { return n.IsFullFor(doc.Name) || n.WrongClock != 0 }), spared, []string{name})
 	shares := map[string][]uint16{}
 	for _, vb := range activesOn(doc, name) {
 		fit := lists.Keep(lists.Exclude(doc.Map[vb], unfit...), f.Findings[doc.Name][vb].IsFit)
+		if stable := lists.Exclude(fit, f.Flapping...); len(stable) > 0 {
+			fit = stable
+		}
 		if len(fit) > 0 {
 			next := slices.MinFunc(fit, func(a, b string) int { return cmp.Compare(len(shares[a]), len(shares[b])) })
 			shares[next] = append(shares[next], vb)

@@ -43,6 +43,7 @@ type memory struct {
 	// situation is a fingerprint of the members and the goal. When it changes, a step towards the
 	// goal that has failed before may now succeed, so the backoffs of those steps are forgotten.
 	situation string
+	flaps     flaps
 }
 
 func newMemory() *memory { return &memory{running: map[kind]*step{}, failures: map[subject]failure{}} }
@@ -98,10 +99,11 @@ const maxFailed = 16
 
 // backoff returns how long to wait before retrying a [step] that has failed the given number of
 // times in a row, counting each [round] once. There is no limit on the number of retries.
-// Rebalances are expensive, so the steps that start one have a higher maximum delay.
+// Rebalances are expensive, so the steps that start one have a higher maximum delay. The exception
+// is a [flapStep]. The node's next outage often ends it, and it must not miss the time after that.
 func (k kind) backoff(rounds int) time.Duration {
 	switch {
-	case k.isAutomatic():
+	case k.isAutomatic() && k != flapStep:
 		return doubled(30*time.Second, rounds-1, 8*time.Minute)
 	case k == rebalanceStep:
 		return doubled(2*time.Second, rounds-1, 8*time.Minute)
@@ -302,6 +304,7 @@ func (m *memory) observe(f *facts) (crashed []string) {
 			crashed = append(crashed, n.Name)
 		}
 	}
+	m.flaps.observe(f)
 	m.observeMarks(f)
 	m.observeMembers(f)
 	before := m.situation
@@ -317,6 +320,8 @@ func (m *memory) observe(f *facts) (crashed []string) {
 			return f.member(of.id).WrongClock == 0
 		case of.kind == diskStep:
 			return !f.member(of.id).BadDisk
+		case of.kind == flapStep:
+			return !slices.Contains(f.Flapping, of.id)
 		case of.kind == failbackStep:
 			return len(f.Failbacks) == 0
 		case of.kind == rebuildStep && f.Rebuild != nil:

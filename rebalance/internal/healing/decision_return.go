@@ -20,7 +20,7 @@ import (
 //   - A [returnStep] adds back a node that was failed over automatically, and rebalances.
 //   - A [failbackStep] moves actives back to a node that now has their replicas. The node may have
 //     lost writes in a crash, so that the janitor promoted other copies. Or its actives were moved
-//     away for a planned stop, but it was never failed over.
+//     away for a planned stop or because of a fault, but it was never failed over.
 
 // addsBack reports whether nodes are added back automatically.
 func addsBack(s cluster.AutoFailoverSettings) bool {
@@ -180,12 +180,12 @@ func (f *facts) returnOrder(nodes, buckets []string) rebalancer.Order {
 // has nothing left to move back.
 //
 // A stopping node's failback is recorded before its actives move away, so having nothing to move
-// back doesn't yet make it obsolete. The same goes for a node whose clock is wrong, or whose disk
-// is bad.
+// back doesn't yet make it obsolete. The same goes for a node that is flapping, whose clock is
+// wrong, or whose disk is bad.
 func (f *facts) isObsolete(p catalog.Failback) bool {
 	docs, n := named(f.Buckets, []string{p.Bucket}), f.member(p.Node)
-	return !addsBack(f.Settings) || slices.Contains(f.Leaving.Nodes, p.Node) || len(docs) == 0 ||
-		(!n.isStopping() && n.WrongClock == 0 && !n.BadDisk && !mayOwe(docs[0], p))
+	isGivingUp := n.isStopping() || n.WrongClock != 0 || n.BadDisk || slices.Contains(f.Flapping, n.Name)
+	return !addsBack(f.Settings) || slices.Contains(f.Leaving.Nodes, p.Node) || len(docs) == 0 || (!isGivingUp && !mayOwe(docs[0], p))
 }
 
 // mayOwe reports whether a [catalog.Failback] may still have actives to move back.

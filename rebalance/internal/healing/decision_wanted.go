@@ -198,6 +198,10 @@ func (d *decision) offerRebalance() {
 		if needsRebuild && len(present) > len(needed) { // a rebuild can't use the new nodes
 			offer(present, nil)
 		}
+	case len(leaving) == 0 && len(d.Flapping) > 0 && addsBack(d.Settings): // it would give back what a [flapStep] has moved away
+		for _, name := range d.Flapping {
+			d.waitf("the rebalance waits until %s is no longer flapping", name)
+		}
 	case len(leaving) > 0, slices.ContainsFunc(g.Buckets, func(b cluster.BucketStatus) bool { return b.Map.Moving > 0 }):
 		offer(keep, leaving)
 	default:

@@ -371,6 +371,9 @@ func (p *process) handleRunEvent(c *actors.Context, run orchestrator.RunEvent) {
 		})
 	case run.Kind.Automatic(), run.Kind == rebalancer.KeepCopy: // only an operator's other rebalances replace the pending work
 	case isStart:
+		if run.Kind == rebalancer.Rebalance { // the operator wants actives on all nodes, so only new outages may undo that
+			p.memory.flaps = flaps{}
+		}
 		p.operatorRun = started.ID
 		p.replaced = pending
 		p.record(c, func(h *catalog.Healing) {

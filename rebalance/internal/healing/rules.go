@@ -51,6 +51,8 @@ type facts struct {
 	// has changed since these facts were last gathered. It is only set while a node is asking for
 	// permission to stop.
 	HasNewMembers bool
+	// Flapping names the nodes that keep going down through a fault of their own: see [flaps].
+	Flapping []string
 	// FailedOver names all failed-over members.
 	FailedOver []string
 	// WithOldCopies names the members that have been added back, but whose old copies of some

@@ -177,15 +177,16 @@ func activity(all map[string]failureCounters) (diskFails bool, opsPerSecond uint
 	return diskFails, uint64(math.Round(rate))
 }
 
-// A node is flapping after its third outage within flapWindow. It is trusted again after twice the
-// longest interval between those outages.
+// A node is flapping after FlapOutages outages within FlapWindow. It is trusted again after twice
+// the longest interval between those outages.
 const (
-	flapWindow  = 10 * time.Minute
+	FlapOutages = 3
+	FlapWindow  = 10 * time.Minute
 	minFlapping = 30 * time.Second // the minimum time for which a node counts as flapping
 )
 
 // outages are the last times at which a node went down, oldest first.
-type outages [3]time.Time
+type outages [FlapOutages]time.Time
 
 func (o *outages) add(at time.Time) { *o = outages{o[1], o[2], at} }
 
@@ -199,7 +200,7 @@ func (o *outages) dropCurrent(since time.Time) {
 
 // whyFlapping returns why the node can't be trusted yet, or "".
 func (o *outages) whyFlapping(now time.Time) string {
-	if o[0].IsZero() || o[2].Sub(o[0]) > flapWindow {
+	if o[0].IsZero() || o[2].Sub(o[0]) > FlapWindow {
 		return ""
 	}
 	until := o[2].Add(max(minFlapping, 2*o[1].Sub(o[0]), 2*o[2].Sub(o[1])))

@@ -104,7 +104,7 @@ func TestANodeThatKeepsCrashingIsFlapping(t *testing.T) {
 		c.pass(upFor, c.answers)
 	}
 	c.pass(time.Minute, c.answers)
-	crash(flapWindow)
+	crash(FlapWindow)
 	crash(2 * time.Minute)
 	crash(2 * time.Minute)
 	c.expect(t, cluster.NodeUp, "")
