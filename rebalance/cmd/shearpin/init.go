@@ -109,11 +109,16 @@ func (c *initCommand) text() ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
+	var hosts []layout.Host
+	for _, n := range c.nodes {
+		hosts = append(hosts, layout.Host{Group: n.Group})
+	}
 	var text strings.Builder
 	err = form.Execute(&text, map[string]any{
 		"Nodes": c.nodes, "Bucket": c.Bucket, "Settings": c.settings().YAML(nodes), "System": c.System,
-		"Peers": slices.ContainsFunc(c.nodes, func(n rebalance.Node) bool { return n.Agent != "" && !strings.HasPrefix(n.Agent, "unix:") }),
-		"Heals": len(c.Agent) > 0 && !slices.ContainsFunc(c.nodes, func(n rebalance.Node) bool { return n.Agent == "" }),
+		"MaxNodes": layout.MaxNodesFor(hosts),
+		"Peers":    slices.ContainsFunc(c.nodes, func(n rebalance.Node) bool { return n.Agent != "" && !strings.HasPrefix(n.Agent, "unix:") }),
+		"Heals":    len(c.Agent) > 0 && !slices.ContainsFunc(c.nodes, func(n rebalance.Node) bool { return n.Agent == "" }),
 	})
 	return []byte(text.String()), err
 }

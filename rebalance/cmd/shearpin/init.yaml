@@ -41,7 +41,7 @@ peer_tls: {ca: peers/ca.pem, certificate: peers/manager-m1.pem, key: peers/manag
 auto_failover:
   mode: "on" # or watch, or off
   after: 15s
-  max_nodes: 1 # until the buckets have all their replicas again
+  max_nodes: {{.MaxNodes}} # until the buckets have all their replicas again
   rebuild_after: 1s # with one replica, durable writes wait for the rebuild
   add_back_after: 30s
   hand_over: true # a node's actives move away before its engine is stopped cleanly

@@ -15,7 +15,7 @@ type hostFlags struct {
 	Addresses []string `sep:"none" placeholder:"NAME=ADDRESS,..." help:"${addresses}"`
 	Folder    string   `placeholder:"DIR" help:"The folder for the files of all machines. Default: ./cluster."`
 	SSHUser   string   `name:"ssh-user" placeholder:"NAME" help:"Log in as this user with sudo, instead of root. The folder remembers it."`
-	Managers  int      `placeholder:"N" help:"Number of managers, on the first machines: 1, or 3 with etcd. Default: 3 if there are enough machines. You can go from 1 to 3 later."`
+	Managers  int      `placeholder:"N" help:"Number of managers, on the first machines of different groups: 1, or 3 with etcd. Default: 3 if there are enough machines. You can go from 1 to 3 later."`
 	Daemon    string   `placeholder:"PATH" help:"Path of the engine on the machines (/opt/couchbase/bin/memcached). For a trial, --daemon=embedded runs Shearpin's own KV node."`
 
 	change hostChange

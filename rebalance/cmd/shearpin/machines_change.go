@@ -169,6 +169,10 @@ func warnOfAutoFailover(c *layout.Cluster, s streams) {
 	for _, w := range settings.AutoFailoverWarnings(rebalance.AutoFailoverSettings{Mode: rebalance.AutoFailoverOn}, shape) {
 		fmt.Fprintf(s.err, "warning: %s.\n", w.Text)
 	}
+	if group := c.GroupWithQuorum(); group != "" {
+		fmt.Fprintf(s.err, "warning: automatic failover cannot act if the group %s fails, because most managers run there. "+
+			"It needs a manager in each of three groups.\n", group)
+	}
 }
 
 // certify records the machines' extra addresses, and sets c.renew if they call for new

@@ -192,8 +192,9 @@ func (c *Cluster) Alter(dir string, retire []string, hosts []Host, managers int)
 	change.Joining = append(change.Joining, Names(added)...)
 	// Managers run on the first c.Managers hosts in c.Hosts. Insert the new hosts right after the
 	// remaining managers. If the cluster needs another manager, it then runs on a new host rather
-	// than on an existing node.
+	// than on an existing node, unless that node's server group has fewer managers.
 	c.Hosts = slices.Concat(c.Hosts[:len(staying)], c.Hosts[others:], c.Hosts[len(staying):others])
+	c.spreadManagers(len(staying))
 	change.Promoted = append(change.Promoted, Names(c.ManagerHosts())[len(staying):]...)
 	return true, c.checkChange(grows)
 }

@@ -59,6 +59,9 @@ type Cluster struct {
 	// created before 1.4.
 	WatchesDisks bool `json:"watches_disks,omitempty"`
 	Retries      bool `json:"retries,omitempty"`
+	// FailsOverGroups means that max_nodes in the managers' configurations follows the size of the
+	// server groups: see [MaxNodesFor]. It is false for clusters that were created before 1.5.
+	FailsOverGroups bool `json:"fails_over_groups,omitempty"`
 
 	// Change is the latest change to the machines, such as retiring or replacing a host, or nil.
 	// Merely adding nodes doesn't count. A finished change is kept until nodes are added or the CAs
@@ -102,7 +105,7 @@ type Request struct {
 func New(managers int, daemon, bucket string) *Cluster {
 	return &Cluster{
 		Format: format, Managers: managers, Daemon: daemon, Bucket: bucket, User: "@ns_server", SystemPort: SystemPort,
-		AddsBack: true, HandsOver: true, WatchesDisks: true, Retries: true,
+		AddsBack: true, HandsOver: true, WatchesDisks: true, Retries: true, FailsOverGroups: true,
 	}
 }
 
@@ -139,8 +142,10 @@ func Read(dir string) (*Cluster, error) {
 	return &c, c.readFinished(dir)
 }
 
-// Add adds the hosts that are new, and returns them.
+// Add adds the hosts that are new, and returns them. If they are the first, it also chooses those
+// that run the managers.
 func (c *Cluster) Add(hosts []Host) (added []Host, err error) {
+	isNew := len(c.Hosts) == 0
 	for _, h := range hosts {
 		i := slices.IndexFunc(c.Hosts, func(known Host) bool {
 			return strings.EqualFold(known.Name, h.Name) || canonical(known.Address) == canonical(h.Address)
@@ -157,6 +162,9 @@ func (c *Cluster) Add(hosts []Host) (added []Host, err error) {
 				"to replace a machine, use machines replace %[3]s %[1]s=%[2]s",
 				h.Name, h.Address, c.Hosts[i].Name, c.Hosts[i].Address)
 		}
+	}
+	if isNew {
+		c.spreadManagers(0)
 	}
 	c.Request.Added = Names(added)
 	if len(added) > 0 && !c.unfinished {

@@ -16,7 +16,7 @@ peer_tls: {ca: ca.pem, certificate: manager.pem, key: manager.key}
 
 {{if .Cluster.AddsBack -}}
 # Fails over nodes that stay down if that is safe, rebuilds their replicas, and adds the nodes back when they work again.
-auto_failover: {mode: "on", after: 15s{{if .Cluster.WatchesDisks}}, disk_period: 2m{{end}}, rebuild_after: 1s, add_back_after: 30s{{if .Cluster.HandsOver}}, hand_over: true{{end}}}
+auto_failover: {mode: "on", after: 15s{{if gt .Cluster.MaxNodes 1}}, max_nodes: {{.Cluster.MaxNodes}}{{end}}{{if .Cluster.WatchesDisks}}, disk_period: 2m{{end}}, rebuild_after: 1s, add_back_after: 30s{{if .Cluster.HandsOver}}, hand_over: true{{end}}}
 {{- else -}}
 # Fails over nodes that stay down if that is safe, and then rebuilds their replicas.
 auto_failover: {mode: "on", after: 2m}

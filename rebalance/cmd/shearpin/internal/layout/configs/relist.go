@@ -20,7 +20,8 @@ import (
 //
 // In the list of nodes, it only touches the named nodes. Each one's entry is copied from the fresh
 // version, or removed if the fresh version has none. The lists of managers and etcd members are
-// only updated if the last argument is true.
+// only updated if the last argument is true. The limit max_nodes may follow the list of nodes: see
+// [followGroups].
 func Relist(path string, fresh []byte, nodes []string, managers bool) error {
 	var want yaml.MapSlice
 	if err := yaml.UnmarshalWithOptions(fresh, &want, yaml.UseOrderedMap()); err != nil {
@@ -32,7 +33,8 @@ func Relist(path string, fresh []byte, nodes []string, managers bool) error {
 func relisting(want yaml.MapSlice, nodes []string, managers bool) func(has yaml.MapSlice) yaml.MapSlice {
 	return func(has yaml.MapSlice) (changes yaml.MapSlice) {
 		if value(want, "nodes") != nil {
-			changes = append(changes, yaml.MapItem{Key: "nodes", Value: mergeNodes(value(has, "nodes"), value(want, "nodes"), nodes)})
+			merged := mergeNodes(value(has, "nodes"), value(want, "nodes"), nodes)
+			changes = append(append(changes, yaml.MapItem{Key: "nodes", Value: merged}), followGroups(has, want, merged)...)
 		}
 		if !managers {
 			return changes
@@ -59,6 +61,37 @@ func mergeNodes(has, want any, names []string) (merged []any) {
 	fresh, _ := want.([]any)
 	return append(slices.DeleteFunc(slices.Clone(own), named),
 		slices.DeleteFunc(slices.Clone(fresh), func(node any) bool { return !named(node) })...)
+}
+
+// followGroups returns the change of max_nodes that lets automatic failover take out one server
+// group of the given nodes. There is none if the operator has
+// chosen the file's limit, or if the fresh version has no limit, as in a cluster from before 1.5.
+func followGroups(has, want yaml.MapSlice, nodes []any) yaml.MapSlice {
+	const section, key = "auto_failover", "max_nodes"
+	own, _ := value(has, section).(yaml.MapSlice)
+	fresh, _ := value(want, section).(yaml.MapSlice)
+	former, _ := value(has, "nodes").([]any)
+	limit, _ := value(own, key).(uint64)
+	needed := maxNodesFor(nodes)
+	if own == nil || value(fresh, key) == nil || limit != maxNodesFor(former) || needed == 0 {
+		return nil
+	}
+	return yaml.MapSlice{{Key: section, Value: set(own, yaml.MapItem{Key: key, Value: needed})}}
+}
+
+// maxNodesFor returns the max_nodes of a generated file with these nodes. It returns 0 if that file
+// leaves the key out.
+func maxNodesFor(nodes []any) uint64 {
+	hosts := make([]layout.Host, len(nodes))
+	for i, node := range nodes {
+		if keys, _ := node.(yaml.MapSlice); value(keys, "group") != nil {
+			hosts[i].Group = fmt.Sprint(value(keys, "group"))
+		}
+	}
+	if most := layout.MaxNodesFor(hosts); most > 1 {
+		return uint64(most)
+	}
+	return 0
 }
 
 // edit replaces top-level keys of a YAML file, and removes those whose new value is nil. It only

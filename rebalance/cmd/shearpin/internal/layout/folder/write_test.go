@@ -2,6 +2,8 @@ package folder
 
 import (
 	"crypto/tls"
+	"errors"
+	"fmt"
 	"os"
 	"path/filepath"
 	"strings"
@@ -11,6 +13,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/config"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/layout"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/layout/configs"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/layout/deploy"
@@ -89,7 +92,7 @@ func TestCertificatesListAllHostAddresses(t *testing.T) {
 	}
 	stored, err := os.ReadFile(filepath.Join(dir, layout.Private, layout.Description))
 	require.NoError(t, err)
-	fixture, err := os.ReadFile("../testdata/watches_disks/" + layout.Description)
+	fixture, err := os.ReadFile("../testdata/fails_over_groups/" + layout.Description)
 	require.NoError(t, err)
 	assert.JSONEq(t, string(fixture), string(stored))
 
@@ -200,4 +203,71 @@ func TestNewManagerInheritsClusterAddBackSetting(t *testing.T) {
 		assert.Equal(t, fixture == "hands_over", strings.Contains(string(text), "hand_over"), fixture)
 		assert.NotRegexp(t, "disk_period|retry", string(text), fixture)
 	}
+}
+
+func TestMaxNodesFollowsTheGroupsUnlessItIsTheOperatorsOrTheClusterIsOlder(t *testing.T) {
+	long.Only(t)
+	racks := func(from, to int) (hosts []layout.Host) {
+		for i := from; i < to; i++ {
+			hosts = append(hosts, layout.Host{Name: fmt.Sprint("n", i), Address: fmt.Sprint("10.0.0.", i+1), Group: fmt.Sprint("rack-", i%3)})
+		}
+		return hosts
+	}
+	for name, c := range map[string]struct {
+		fixture, edit string
+		want          []int
+	}{
+		"new":    {"fails_over_groups", "", []int{0, 2, 3}},
+		"edited": {"fails_over_groups", "max_nodes: 1, ", []int{1, 1, 1}},
+		"older":  {"watches_disks", "", []int{0, 0, 0}},
+	} {
+		old := t.TempDir()
+		require.NoError(t, os.CopyFS(filepath.Join(old, layout.Private), os.DirFS("../testdata/"+c.fixture)))
+		stored, err := layout.Read(old)
+		require.NoError(t, err)
+		dir, cluster := t.TempDir(), layout.New(3, "embedded", "orders")
+		cluster.FailsOverGroups = stored.FailsOverGroups
+		path := filepath.Join(dir, "n0/cluster.yaml")
+		for i, want := range c.want {
+			_, err := cluster.Add(racks(3*i, 3*i+3))
+			require.NoError(t, errors.Join(err, Write(cluster, dir, false)))
+			text, err := os.ReadFile(path)
+			require.NoError(t, err)
+			if i == 0 {
+				text = []byte(strings.Replace(string(text), "auto_failover: {", "auto_failover: {"+c.edit, 1))
+				require.NoError(t, os.WriteFile(path, text, 0o600))
+			}
+			file, err := config.Parse(path, text)
+			require.NoError(t, err)
+			assert.Equal(t, want, file.AutoFailover.MaxNodes, "%s, step %d", name, i)
+			assert.Equal(t, "on", file.AutoFailover.Mode)
+			cluster, err = layout.Read(dir)
+			require.NoError(t, err)
+		}
+	}
+}
+
+func TestManagersAreSpreadOverTheGroups(t *testing.T) {
+	dir, c := t.TempDir(), layout.New(3, "embedded", "orders")
+	var hosts []layout.Host
+	for i := range 6 {
+		hosts = append(hosts, layout.Host{Name: fmt.Sprint("n", i), Address: fmt.Sprint("10.0.0.", i+1), Group: fmt.Sprint("rack-", i/2)})
+	}
+	_, err := c.Add(hosts)
+	require.NoError(t, errors.Join(err, Write(c, dir, false)))
+	assert.Equal(t, []string{"n0", "n2", "n4"}, layout.Names(c.ManagerHosts()))
+	assert.Equal(t, 2, c.MaxNodes())
+	for group, want := range map[string]string{"rack-0": "new", "rack-1": "n1"} {
+		c, err = layout.Read(dir)
+		require.NoError(t, err)
+		_, err = c.Alter(dir, []string{"n0"}, []layout.Host{{Name: "new", Address: "10.0.0.9", Group: group}}, 0)
+		require.NoError(t, err)
+		assert.Equal(t, []string{want}, c.Change.Promoted, group)
+		assert.Empty(t, c.GroupWithQuorum())
+	}
+
+	c = layout.New(3, "embedded", "orders")
+	_, err = c.Add(hosts[:4])
+	require.NoError(t, err)
+	assert.Equal(t, "rack-0", c.GroupWithQuorum())
 }
