@@ -18,11 +18,11 @@ type limit struct {
 // withLimit returns a context that ends at the deadline of the returned limit.
 func withLimit(ctx context.Context) (context.Context, *limit) {
 	deadline, isSet := ctx.Deadline()
-	l := &limit{began: time.Now(), deadline: deadline}
-	ctx, l.cancel = context.WithCancelCause(ctx)
+	ctx, cancel := context.WithCancelCause(ctx)
+	l := &limit{began: time.Now(), deadline: deadline, cancel: cancel}
 	if !isSet {
 		l.deadline = l.began.Add(DefaultTimeout)
-		l.timer = time.AfterFunc(DefaultTimeout, func() { l.cancel(timedOut(time.Since(l.began))) })
+		l.timer = time.AfterFunc(DefaultTimeout, func() { cancel(timedOut(time.Since(l.began))) })
 	}
 	return ctx, l
 }
