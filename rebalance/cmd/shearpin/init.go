@@ -115,10 +115,10 @@ func (c *initCommand) text() ([]byte, error) {
 	}
 	var text strings.Builder
 	err = form.Execute(&text, map[string]any{
-		"Nodes": c.nodes, "Bucket": c.Bucket, "Settings": c.settings().YAML(nodes), "System": c.System,
-		"MaxNodes": layout.MaxNodesFor(hosts),
-		"Peers":    slices.ContainsFunc(c.nodes, func(n rebalance.Node) bool { return n.Agent != "" && !strings.HasPrefix(n.Agent, "unix:") }),
-		"Heals":    len(c.Agent) > 0 && !slices.ContainsFunc(c.nodes, func(n rebalance.Node) bool { return n.Agent == "" }),
+		"Nodes": c.nodes, "MaxNodes": layout.MaxNodesFor(hosts),
+		"Bucket": c.Bucket, "Settings": c.settings().YAML(nodes), "System": c.System,
+		"Peers": slices.ContainsFunc(c.nodes, func(n rebalance.Node) bool { return n.Agent != "" && !strings.HasPrefix(n.Agent, "unix:") }),
+		"Heals": len(c.Agent) > 0 && !slices.ContainsFunc(c.nodes, func(n rebalance.Node) bool { return n.Agent == "" }),
 	})
 	return []byte(text.String()), err
 }

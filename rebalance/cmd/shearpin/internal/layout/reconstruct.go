@@ -67,7 +67,7 @@ func (c *Cluster) recoverManagers(file *config.Config, address string) error {
 	c.AddsBack = file.AutoFailover.AddBackAfter > 0
 	c.HandsOver = file.AutoFailover.HandOver != nil && *file.AutoFailover.HandOver
 	c.WatchesDisks, c.Retries = file.AutoFailover.DiskPeriod > 0, file.Retry.Enabled
-	c.FailsOverGroups = file.AutoFailover.MaxNodes > 1 && file.AutoFailover.MaxNodes == MaxNodesFor(c.Hosts)
+	c.FailsOverGroups = c.WatchesDisks && max(file.AutoFailover.MaxNodes, 1) == MaxNodesFor(c.Hosts)
 	managers := []string{address}
 	if file.Etcd != nil {
 		c.Managers = 3

@@ -209,7 +209,8 @@ func TestMaxNodesFollowsTheGroupsUnlessItIsTheOperatorsOrTheClusterIsOlder(t *te
 	long.Only(t)
 	racks := func(from, to int) (hosts []layout.Host) {
 		for i := from; i < to; i++ {
-			hosts = append(hosts, layout.Host{Name: fmt.Sprint("n", i), Address: fmt.Sprint("10.0.0.", i+1), Group: fmt.Sprint("rack-", i%3)})
+			h := layout.Host{Name: fmt.Sprint("n", i), Address: fmt.Sprint("10.0.0.", i+1), Group: fmt.Sprint("rack-", i%3)}
+			hosts = append(hosts, h)
 		}
 		return hosts
 	}
