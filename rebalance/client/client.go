@@ -276,11 +276,19 @@ func (c *Client) ask(ctx context.Context, m manager, method, path string, in any
 func (c *Client) noAnswer(ctx context.Context, err error) error {
 	if cause := context.Cause(ctx); cause == errSilent { //nolint:errorlint // a cause is never wrapped
 		err = errSilent
+	} else if cause == context.DeadlineExceeded { //nolint:errorlint // any other cause has a text of its own
+		return lateError{c.manager().where}
 	} else if cause != nil {
 		return cause
 	}
 	return &UnreachableError{Where: c.manager().where, Err: err}
 }
+
+// lateError means that the caller's deadline has passed before a manager answered.
+type lateError struct{ where string }
+
+func (e lateError) Error() string { return "the manager at " + e.where + " has not answered in time" }
+func (lateError) Unwrap() error   { return context.DeadlineExceeded }
 
 // refusal decodes an error answer.
 func refusal(answer *http.Response, where string) error {

@@ -277,3 +277,12 @@ func TestClientFindsTheLeadingManager(t *testing.T) {
 	require.ErrorAs(t, client.NewLeaderClient(cut, leads).Do(t.Context(), http.MethodPost, "/", nil, nil), &unreachable)
 	assert.Equal(t, [3]int32{2, 2, 1}, times())
 }
+
+func TestTheCallersDeadlineNamesTheManager(t *testing.T) {
+	api := answering(t, func(_ http.ResponseWriter, r *http.Request) { <-r.Context().Done() })
+	ctx, cancel := context.WithTimeout(t.Context(), time.Millisecond)
+	defer cancel()
+	_, err := api.Status(ctx)
+	require.ErrorIs(t, err, context.DeadlineExceeded)
+	assert.Regexp(t, `^the manager at \S+ has not answered in time$`, err.Error())
+}
