@@ -31,7 +31,7 @@ type autoFailoverFlags struct {
 	managerFlags
 
 	After         config.Duration `placeholder:"T" help:"How long a node must be down before it is failed over: 1s to 1h. Initially 2m."`
-	MaxNodes      *int            `placeholder:"N" help:"How many nodes may be failed over before the count must be reset: 1 to 100. Initially 1."`
+	MaxNodes      *int            `placeholder:"N" help:"How many failovers may be waiting for a rebuild or a return: 1 to 100. Initially 1."`
 	RebuildAfter  config.Period   `placeholder:"T" help:"How long to wait after a failover before rebuilding replicas: 1s to 24h, or never. Initially 1m."`
 	AddBackAfter  config.Period   `placeholder:"T" help:"How long an automatically failed-over node must be healthy to be added back: 1s to 24h, or never. Initially never."`
 	KeepDurable   *bool           `negatable:"" help:"Refuse the failover if a durable write might exist only on the nodes that are down. Initially on."`
