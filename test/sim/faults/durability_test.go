@@ -1,3 +1,5 @@
+//go:build long
+
 package faults
 
 import (
@@ -13,7 +15,6 @@ import (
 
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance/cluster"
-	"github.com/shearpin/shearpin/test/long"
 	"github.com/shearpin/shearpin/test/race"
 )
 
@@ -49,7 +50,6 @@ var disasters = map[string]struct{ fault, remedy string }{
 // A cell that says "May be lost" must really lose its write. Otherwise the worst case hasn't come
 // about, and the other cells would prove nothing.
 func TestEachLevelSurvivesWhatTheManualSays(t *testing.T) {
-	long.Only(t)
 	race.Slow(t)
 	t.Parallel()
 	table := durabilityTable(t)
