@@ -682,6 +682,22 @@ func TestOneJanitorRunRepairsAnActiveThatChangedBeforeItsAdmission(t *testing.T)
 	}
 }
 
+func TestOnlyAnActiveThatHasStoppedCleanlyServesWithoutASilentReplica(t *testing.T) {
+	serves := func(restart ...string) (serves bool) {
+		synctest.Test(t, func(t *testing.T) {
+			x := &explorer{replayer: newReplayer(), chain: "abc", before: slices.Concat(
+				[]string{"all but b confirm a write"}, restart, []string{"the manager can't reach c", "begin janitor"},
+			)}
+			defer x.stop()
+			s := x.firstState(t, budget{})
+			serves = s.node("a").serves()
+		})
+		return serves
+	}
+	require.True(t, serves("a restarts cleanly"))
+	require.False(t, serves("the engine of a dies", "all faults end"), "a crashed active serves: only c has its last write")
+}
+
 // After its crash, a has its outdated active copy again. Each request of the janitor fails in turn.
 func TestTheJanitorAdmitsNoClientsToANodeThatItCouldNotCompare(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
