@@ -119,7 +119,7 @@ func (m *Manager) reloadFile(ctx context.Context) (client.Reloaded, error) {
 	if len(errs) == 0 && isClosed(m.leads) { // otherwise a value may differ because it wasn't applied
 		done.Overridden = m.overridden(file)
 	}
-	done.Changed = append([]string{}, lists.Exclude(changed, done.Overridden...)...)
+	done.Changed = lists.Keep(changed, func(key string) bool { return !slices.Contains(done.Overridden, key) })
 	if managers := m.managers.Load(); managers != nil {
 		done.Leader = managers.Leader.Name
 	}
