@@ -373,7 +373,10 @@ func help(options kong.HelpOptions, ctx *kong.Context) error {
 // usageError reports an invalid command line, and returns the exit status. If --json was given, and
 // the line names the demo command, the error is printed as a failed demo result in JSON.
 func usageError(err error, command string, s streams) int {
-	if command == demoName && wantsJSON(s.args) {
+	// An invalid flag may have stopped the parser before it reached the command's name.
+	first := slices.IndexFunc(s.args, func(arg string) bool { return !strings.HasPrefix(arg, "-") })
+	isDemo := command == demoName || (command == "" && first >= 0 && s.args[first] == demoName)
+	if isDemo && wantsJSON(s.args) {
 		printJSON(s.out, demo.Failed(err))
 		return exitUsage
 	}
