@@ -10,8 +10,8 @@ import (
 var now = time.Unix(1e9, 0)
 
 func TestASlowAnswerIsNotAnOffset(t *testing.T) {
-	for shown, want := range map[time.Duration]time.Duration{0: 0, 2: 0, 3: 0, 8: 5, -4: -4} {
-		assert.Equal(t, want*time.Second, Offset(now.Add(shown*time.Second), now, now.Add(3*time.Second)))
+	for shown, want := range map[int64]float64{0: 0, 2: 0, 3: 0, 8: 5, -4: -4} {
+		assert.InDelta(t, want, Offset(time.Unix(now.Unix()+shown, 0), now, now.Add(3*time.Second)).Seconds(), 0)
 	}
 }
 

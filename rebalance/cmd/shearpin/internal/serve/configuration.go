@@ -117,7 +117,7 @@ func (m *Manager) reloadFile(ctx context.Context) (client.Reloaded, error) {
 	m.logDifferences(ctx)
 	done := client.Reloaded{Restart: restart, Errors: errs}
 	if len(errs) == 0 && isClosed(m.leads) { // otherwise a value may differ because it wasn't applied
-		done.Overridden = m.overridden(file)
+		done.Overridden = m.overridden(file) //nolint:contextcheck // it has a timeout of its own
 	}
 	done.Changed = lists.Keep(changed, func(key string) bool { return !slices.Contains(done.Overridden, key) })
 	if managers := m.managers.Load(); managers != nil {
