@@ -129,7 +129,15 @@ func (w *world) couldServe(at vbucket, status rebalance.Status) bool {
 	case w.hasIntactActive(at) && !hasWrongClock(chain.Active()):
 		return true
 	}
-	return w.causeOf(outage{vbucket: at}, status) == "" && !w.hasCopiesOutsideChains(at.bucket)
+	return w.causeOf(outage{vbucket: at}, status) == "" && !w.hasCopiesOutsideChains(at.bucket) && !w.mayServeUnfenced(at.bucket)
+}
+
+// mayServeUnfenced reports whether one of a bucket's nodes was already out of reach when the fences
+// were last turned on. For all that the manager can know, it still serves clients.
+func (w *world) mayServeUnfenced(bucket string) bool {
+	return slices.ContainsFunc(w.nodesThatAre(gone, w.serversOf(bucket)), func(node string) bool {
+		return !w.reaches(node) && !w.machines[node].failed.After(w.fencesChanged)
+	})
 }
 
 // hasIntactActive reports whether a vbucket's active has every write, and a replica is there to

@@ -73,6 +73,8 @@ type history struct {
 	// fault, until the cluster is whole again.
 	cleanSince time.Time
 	delays     delays
+	// fencesChanged is when a step last turned the agents' fences on or off.
+	fencesChanged time.Time
 	// reportDelay makes a story report only its first needless wait.
 	reportDelay sync.Once
 }
@@ -89,6 +91,9 @@ func (w *world) record(step string) (done func()) {
 	}
 	if step != "wait" && step != "settle" {
 		w.delays = nil
+	}
+	if step == "maintenance" || step == "auto" {
+		w.fencesChanged = time.Now()
 	}
 	w.filesReplaced = w.filesReplaced || step == "wipe" || step == "restore"
 	manager := w.manager
