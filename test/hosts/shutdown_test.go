@@ -13,6 +13,7 @@ import (
 
 func TestAfterAPlannedShutdownOneHostStaysOff(t *testing.T) {
 	c := newBusy(t, 3, "--host n2=10.0.0.3 --vbuckets 64")
+	c.run("shearpin buckets edit orders --replicas 2; shearpin rebalance") // so that every chain has a copy on n2
 	c.requireWrites()
 	actives := regexp.MustCompile(`"n2":\{"active":(\d+)`).FindStringSubmatch(c.run("shearpin status --json"))
 	require.NotNil(t, actives)
