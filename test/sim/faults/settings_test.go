@@ -8,7 +8,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance"
 )
 
-func TestCommandOverridesConfigurationUntilConfigurationChanges(t *testing.T) {
+func TestACommandOverridesEachKeyOfTheConfigurationUntilThatKeyChanges(t *testing.T) {
 	t.Parallel()
 	inTime(t, func(t *testing.T) {
 		w := newWorld(t, shape{nodes: 2, replicas: 1, agents: true, onlyDCP: true}, 1, new(counts))
@@ -25,8 +25,11 @@ func TestCommandOverridesConfigurationUntilConfigurationChanges(t *testing.T) {
 		w.automate([]string{"max_nodes=2"})
 		assert.Equal(t, []any{rebalance.AutoFailoverOn, watch.After, 2}, restart(watch))
 
+		on := rebalance.AutoFailoverOn
 		later := rebalance.AutoFailoverSettings{Mode: watch.Mode, After: 40}
-		assert.Equal(t, []any{watch.Mode, later.After, 1}, restart(later))
-		assert.Equal(t, []any{watch.Mode, watch.After, 1}, restart(watch), "the command does not come back")
+		assert.Equal(t, []any{on, later.After, 2}, restart(later))
+		later.MaxNodes = 3
+		assert.Equal(t, []any{on, later.After, 3}, restart(later))
+		assert.Equal(t, []any{on, watch.After, 1}, restart(watch), "the command does not come back")
 	})
 }
