@@ -297,12 +297,11 @@ type Configuration struct {
 	// Errors lists why the last reload rejected the file, or which of the file's settings could not
 	// be applied.
 	Errors []string `json:"errors,omitempty"`
-	// Expiring contains a message for each certificate that has expired, or will expire
-	// within two weeks.
+	// Expiring contains a message for each certificate that has expired, or soon will.
 	Expiring []string `json:"expiring,omitempty"`
-	// Certificates gives the details of each certificate that has expired, or will expire within
-	// two weeks. This manager's own certificates come first, followed by those of the standbys and
-	// of etcd's members.
+	// Certificates gives the details of each certificate that has expired, or soon will. This
+	// manager's own certificates come first, followed by those of the standbys and of
+	// etcd's members.
 	Certificates []ManagerCertificate `json:"certificates,omitempty"`
 	// Restart lists the keys that have changed since the manager was started, and only take effect
 	// when it restarts.
@@ -313,9 +312,9 @@ type Configuration struct {
 	Differences []Difference `json:"differences,omitempty"`
 }
 
-// ManagerCertificate describes a certificate chain that has expired, or will expire within two
-// weeks. The chain belongs either to a manager or to an etcd member. For an etcd member, the field
-// Key identifies the endpoint, as in etcd.endpoints[0].certificate.
+// ManagerCertificate describes a certificate chain that has expired, or soon will. The chain
+// belongs either to a manager or to an etcd member. For an etcd member, the field Key
+// identifies the endpoint, as in etcd.endpoints[0].certificate.
 type ManagerCertificate struct {
 	cluster.CertificateExpiry
 	// Manager is the name of the manager. It is empty if the store isn't in etcd.

@@ -77,8 +77,8 @@ const (
 	// WarningOpenFiles is only used as a Subkind. It marks a WarningConfiguration that is about the
 	// limit on open files.
 	WarningOpenFiles WarningKind = "open_files"
-	// WarningCertificate means that a certificate which clients or peers must verify expires within
-	// two weeks, or has just expired.
+	// WarningCertificate means that a certificate which clients or peers must verify expires soon,
+	// or has just expired. See [CertificateExpiry.WarningTime].
 	WarningCertificate WarningKind = "certificate"
 	// WarningUnchecked means that the manager can't check whether new clients can connect, because
 	// the manager has no network route to the port, or lacks the CA to verify its certificate.

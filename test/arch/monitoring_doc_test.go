@@ -85,8 +85,8 @@ func TestMonitoringListsTheMetrics(t *testing.T) {
 	require.NoError(t, agent.Close(t.Context()))
 	maps.Copy(registered.names, map[string]string{ // of the command
 		"shearpin_leader": "", "shearpin_standbys_lost": "", "shearpin_etcd_members_failing": "",
-		"shearpin_certificate_expiry_timestamp_seconds": "key",
-		"shearpin_lost_machines_answering":              "", "shearpin_stray_managers": "",
+		"shearpin_certificate_expiry_timestamp_seconds": "key", "shearpin_certificate_warning_timestamp_seconds": "key",
+		"shearpin_lost_machines_answering": "", "shearpin_stray_managers": "",
 	})
 	assert.Equal(t, registered.names, documented)
 }

@@ -124,10 +124,10 @@ func TestTheStatusSaysHowToSaveWhatAnEngineDoesNotPersist(t *testing.T) {
 func TestTheStatusWarnsOnceOfACertificateThatAgentsDependOn(t *testing.T) {
 	long.Only(t)
 	t.Parallel()
-	c, root := newFaultyCluster(t, 2, 2, 1), certtest.Root(t, "root", 1000*time.Hour)
+	c, root := newFaultyCluster(t, 2, 2, 1), certtest.Root(t, "root", 10_000*time.Hour)
 	issue := func(left time.Duration) {
 		issuer := root.Issuer("issuer", left)
-		own := issuer.Leaf("agent", 1000*time.Hour)
+		own := issuer.Leaf("agent", 10_000*time.Hour)
 		require.NoError(t, os.WriteFile(filepath.Join(c.dir, "own.pem"), append(certtest.PEM(own, issuer), own.KeyPEM()...), 0o600))
 	}
 	issue(24 * time.Hour)
@@ -135,7 +135,7 @@ func TestTheStatusWarnsOnceOfACertificateThatAgentsDependOn(t *testing.T) {
 	text := c.awaitOutput("shearpin status", `n0: its agent's monitoring.tls.certificate depends on the CA "issuer"`, "the same for n1")
 	assert.Equal(t, 1, strings.Count(text, "expires"), text)
 	c.healthy()
-	issue(1000 * time.Hour)
+	issue(10_000 * time.Hour)
 	require.Eventually(t, func() bool {
 		text, err := c.run("shearpin status")
 		return err == nil && !strings.Contains(text, "expires")

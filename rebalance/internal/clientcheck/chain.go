@@ -37,7 +37,7 @@ func judgeChain(presented []*x509.Certificate, own *tls.Config, port Port, now t
 		}
 	}
 	first := certchain.FirstToExpire(chains)
-	r := result{first: certificate{name(first.Subject), first.NotAfter, certchain.Fingerprint(first)}}
+	r := result{first: certificate{name(first.Subject), first.NotBefore, first.NotAfter, certchain.Fingerprint(first)}}
 
 	// If we may lack the CA that clients trust, an unknown issuer makes the check inconclusive
 	// instead of failing it. The configured CAs, if any, are only meant for the engines' ports.

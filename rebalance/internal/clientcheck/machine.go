@@ -64,6 +64,7 @@ type result struct {
 
 type certificate struct {
 	subject     string
+	issued      time.Time
 	expires     time.Time
 	fingerprint string
 }
@@ -157,7 +158,7 @@ func (m machine) report(now time.Time) (r Report) {
 			if r.Expiries == nil {
 				r.Expiries = map[Port]cluster.CertificateExpiry{}
 			}
-			r.Expiries[port] = cluster.CertificateExpiry{At: first.expires, Fingerprint: first.fingerprint}
+			r.Expiries[port] = cluster.CertificateExpiry{At: first.expires, Issued: first.issued, Fingerprint: first.fingerprint}
 			onEngines[first.fingerprint] = onEngines[first.fingerprint] || !port.IsManagement
 		}
 		if h.failures >= maxFailures && h.last.failure != "" {

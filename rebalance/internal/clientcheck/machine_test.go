@@ -93,14 +93,17 @@ func TestFailuresJustBeforeCrashesDoNotAddUp(t *testing.T) {
 	}
 }
 
-func TestAnExpiryIsAnnouncedTwoWeeksAhead(t *testing.T) {
-	w := newWatched(enginePort)
-	w.attempt(result{first: certificate{"issuer", w.now.Add(15 * 24 * time.Hour), "f"}})
-	assert.Empty(t, w.report(w.now).Warnings)
-	warnings := w.report(w.now.Add(25 * time.Hour)).Warnings
-	require.Len(t, warnings, 1)
-	assert.Equal(t, cluster.WarningCertificate, warnings[0].Kind)
-	assert.Contains(t, warnings[0].Text, `the certificate of "issuer" expires at 2001-09-24`)
+func TestTheWarningOfAnExpiryDependsOnTheLifetime(t *testing.T) {
+	for lifetime, notice := range map[time.Duration]time.Duration{1825 * day: 90 * day, 30 * day: 10 * day} {
+		w := newWatched(enginePort)
+		end := w.now.AddDate(1, 0, 0)
+		w.attempt(result{first: certificate{"issuer", end.Add(-lifetime), end, "f"}})
+		assert.Empty(t, w.report(end.Add(-notice-time.Hour)).Warnings)
+		warnings := w.report(end.Add(-notice + time.Hour)).Warnings
+		require.Len(t, warnings, 1)
+		assert.Equal(t, cluster.WarningCertificate, warnings[0].Kind)
+		assert.Contains(t, warnings[0].Text, `the certificate of "issuer" expires at 2002-09-09`)
+	}
 }
 
 func TestAProblemThatARestartHasCausedShowsSoon(t *testing.T) {
@@ -114,10 +117,10 @@ func TestAProblemThatARestartHasCausedShowsSoon(t *testing.T) {
 func TestTheManagementPortRepeatsNoWarningOfAnEngine(t *testing.T) {
 	m, now, management := machine{}, time.Unix(1e9, 0), Port{Addr: "m0:18091", IsManagement: true}
 	for _, port := range m.due(map[Port]bool{enginePort: true, management: true}, now) {
-		m.handleResult(port, result{first: certificate{"root", now.Add(time.Hour), "shared"}}, now)
+		m.handleResult(port, result{first: certificate{"root", now.Add(-day), now.Add(time.Hour), "shared"}}, now)
 	}
 	assert.Len(t, m.report(now).Warnings, 1)
-	m.handleResult(management, result{first: certificate{"control", now.Add(time.Hour), "own"}}, now)
+	m.handleResult(management, result{first: certificate{"control", now.Add(-day), now.Add(time.Hour), "own"}}, now)
 	assert.Len(t, m.report(now).Warnings, 2)
 }
 

@@ -36,7 +36,7 @@ type Machine struct {
 	expiring *[]cluster.CertificateExpiry
 }
 
-// Expiring returns the certificates on the machine that expire within two weeks.
+// Expiring returns the certificates on the machine that expire soon.
 func (m Machine) Expiring() []cluster.CertificateExpiry {
 	if m.expiring == nil {
 		return nil
@@ -50,7 +50,7 @@ type Report struct {
 	// Stop is set if a program on the machine has announced that it is about to stop the node's
 	// engine.
 	Stop handover.Stop `json:"stop,omitzero"`
-	// Expiring lists the machine's certificates that expire within two weeks.
+	// Expiring lists the machine's certificates that expire soon.
 	Expiring []cluster.CertificateExpiry `json:"expiring,omitempty"`
 }
 

@@ -28,6 +28,8 @@ var (
 		"1 while new clients can't work, by kind: connection, certificate, management, traffic.", "node", "kind")
 	portExpiryDesc = newDesc("shearpin_port_certificate_expiry_timestamp_seconds",
 		"When the first certificate expires in the chain that a port presents to clients.", "node", "addr")
+	portWarningDesc = newDesc("shearpin_port_certificate_warning_timestamp_seconds",
+		"When it is time to renew the chain that a port presents to clients.", "node", "addr")
 	unpersistedDesc = newDesc("shearpin_bucket_unpersisted_age_seconds",
 		"How long the oldest change has waited for the node's disk.", "bucket", "node")
 )
@@ -158,6 +160,7 @@ func (in *Inspector) collectClients(out chan<- prometheus.Metric, docs []store.B
 	}
 	for port, e := range in.ClientCheck().Expiries {
 		gauge(out, portExpiryDesc, float64(e.At.Unix()), port.Node, port.Addr)
+		gauge(out, portWarningDesc, float64(e.WarningTime().Unix()), port.Node, port.Addr)
 	}
 	for _, doc := range docs {
 		for _, node := range doc.Servers {

@@ -9,11 +9,7 @@ import (
 	"crypto/x509/pkix"
 	"fmt"
 	"slices"
-	"time"
 )
-
-// Notice is how long before its expiry a certificate causes a warning.
-const Notice = 14 * 24 * time.Hour
 
 // FirstToExpire returns the certificate whose expiry ends the validity of a leaf certificate. The
 // argument has the alternative chains for that leaf, each with the leaf first, and must not be

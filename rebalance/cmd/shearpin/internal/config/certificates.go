@@ -95,7 +95,7 @@ func (c *Config) chainExpiry(key, file string, trusted []*x509.Certificate) []cl
 // chain expires.
 func ExpiryOf(key string, chains [][]*x509.Certificate) cluster.CertificateExpiry {
 	first := certchain.FirstToExpire(chains)
-	e := cluster.CertificateExpiry{Key: key, At: first.NotAfter, Fingerprint: certchain.Fingerprint(first)}
+	e := cluster.CertificateExpiry{Key: key, At: first.NotAfter, Issued: first.NotBefore, Fingerprint: certchain.Fingerprint(first)}
 	if first != chains[0][0] {
 		e.CA = certchain.Name(first.Subject)
 	}
@@ -143,15 +143,23 @@ func (ck *checker) hostNames(name string) {
 // ExpiryMetric is a [prometheus.Collector] for the certificates of a manager or an agent.
 type ExpiryMetric func() []cluster.CertificateExpiry
 
-var expiryMetric = prometheus.NewDesc("shearpin_certificate_expiry_timestamp_seconds",
-	"When the first certificate expires in the chain under a key of the configuration.", []string{"key"}, nil)
+var (
+	expiryMetric = prometheus.NewDesc("shearpin_certificate_expiry_timestamp_seconds",
+		"When the first certificate expires in the chain under a key of the configuration.", []string{"key"}, nil)
+	warningMetric = prometheus.NewDesc("shearpin_certificate_warning_timestamp_seconds",
+		"When it is time to renew the chain under a key of the configuration.", []string{"key"}, nil)
+)
 
 // Describe implements [prometheus.Collector].
-func (ExpiryMetric) Describe(to chan<- *prometheus.Desc) { to <- expiryMetric }
+func (ExpiryMetric) Describe(to chan<- *prometheus.Desc) {
+	to <- expiryMetric
+	to <- warningMetric
+}
 
 // Collect implements [prometheus.Collector].
 func (m ExpiryMetric) Collect(to chan<- prometheus.Metric) {
 	for _, e := range m() {
 		to <- prometheus.MustNewConstMetric(expiryMetric, prometheus.GaugeValue, float64(e.At.Unix()), e.Key)
+		to <- prometheus.MustNewConstMetric(warningMetric, prometheus.GaugeValue, float64(e.WarningTime().Unix()), e.Key)
 	}
 }

@@ -2,6 +2,7 @@ package config_test
 
 import (
 	"bytes"
+	"crypto/x509"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -9,9 +10,11 @@ import (
 	"testing"
 	"time"
 
+	"github.com/prometheus/client_golang/prometheus"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/config"
 	"github.com/shearpin/shearpin/test/support/certtest"
 )
@@ -44,7 +47,7 @@ daemon: {command: %s, folder: ., listen: "127.0.0.1:11207", certificate: engine.
 
 func TestTheFirstExpiryInAChainCausesAWarning(t *testing.T) {
 	type list = []*certtest.Certificate
-	const soon, late = 13 * 24 * time.Hour, 15 * 24 * time.Hour
+	const soon, late = 89 * 24 * time.Hour, 91 * 24 * time.Hour
 	root, oldRoot := certtest.Root(t, "root", late), certtest.Root(t, "root", soon)
 	issuer, oldIssuer := root.Issuer("issuer", late), root.Issuer("issuer", soon)
 	leaf, rootWithOldDate := issuer.Leaf("n1", late), root.Reissue(root, soon)
@@ -76,7 +79,7 @@ func TestTheFirstExpiryInAChainCausesAWarning(t *testing.T) {
 			require.NoError(t, err, "expiry is no error")
 			isMetricLow := false
 			for _, e := range agent.Expiries() {
-				isMetricLow = isMetricLow || time.Until(e.At) <= soon
+				isMetricLow = isMetricLow || e.WarningTime().Before(time.Now())
 			}
 			assert.Equal(t, test.want != "", isMetricLow)
 			if test.want == "" {
@@ -90,10 +93,26 @@ func TestTheFirstExpiryInAChainCausesAWarning(t *testing.T) {
 	}
 }
 
+func TestTheMetricOfTheWarningFollowsTheCertificatesLifetime(t *testing.T) {
+	issued := time.Unix(1e9, 0)
+	e := config.ExpiryOf("tls.certificate", [][]*x509.Certificate{{{NotBefore: issued, NotAfter: issued.Add(3 * time.Hour)}}})
+	registry := prometheus.NewPedanticRegistry()
+	registry.MustRegister(config.ExpiryMetric(func() []cluster.CertificateExpiry { return []cluster.CertificateExpiry{e} }))
+	families, err := registry.Gather()
+	require.NoError(t, err)
+	ages := map[string]time.Duration{}
+	for _, family := range families {
+		ages[family.GetName()] = time.Unix(int64(family.GetMetric()[0].GetGauge().GetValue()), 0).Sub(issued)
+	}
+	assert.Equal(t, map[string]time.Duration{
+		"shearpin_certificate_warning_timestamp_seconds": 2 * time.Hour, "shearpin_certificate_expiry_timestamp_seconds": 3 * time.Hour,
+	}, ages)
+}
+
 // The verdicts are those of engines 7.6 and 8.0.
 func TestCheckRefusesTheFilesThatAnEngineCannotParse(t *testing.T) {
-	root := certtest.Root(t, "root", 1000*time.Hour)
-	leaf, ca := root.Leaf("n1", 1000*time.Hour), string(certtest.PEM(root))
+	root := certtest.Root(t, "root", 10_000*time.Hour)
+	leaf, ca := root.Leaf("n1", 10_000*time.Hour), string(certtest.PEM(root))
 	lines := strings.SplitAfter(ca, "\n")
 	replacing := func(old, with string) func(string) string {
 		return func(text string) string { return strings.ReplaceAll(text, old, with) }
@@ -152,7 +171,7 @@ func TestCheckRefusesTheFilesThatAnEngineCannotParse(t *testing.T) {
 }
 
 func TestConnectionLimitsThatLeaveClientsNoneOnlyCauseAWarning(t *testing.T) {
-	root := certtest.Root(t, "root", 1000*time.Hour)
+	root := certtest.Root(t, "root", 10_000*time.Hour)
 	_, warnings, err := config.CheckAgent(engineAgent(t, "bin/memcached", map[string][]byte{
 		"ca.pem": certtest.PEM(root), "engine.pem": certtest.PEM(root), "engine.key": root.KeyPEM(),
 		"settings.json": []byte(`{"max_connections": 900, "system_connections": 900}`),

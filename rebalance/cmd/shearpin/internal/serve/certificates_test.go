@@ -22,7 +22,7 @@ import (
 func TestTheLeaderReportsTheCertificatesOfStandbysAndOfEtcd(t *testing.T) {
 	testlong.Only(t)
 	t.Parallel()
-	const soon, late = 24 * time.Hour, 1000 * time.Hour
+	const soon, late = 24 * time.Hour, 10_000 * time.Hour
 	g, root := newSeveral(t), certtest.Root(t, "root", late)
 	write := func(name string, content []byte) {
 		require.NoError(t, os.WriteFile(filepath.Join(g.dir, name), content, 0o600))

@@ -384,7 +384,7 @@ tests:
               description: Clients that reach it read old data, and their writes are lost. Turn it off. shearpin status says which.
               runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/runbooks.md#two-machines-are-lost
   - input_series:
-      - {series: 'shearpin_certificate_expiry_timestamp_seconds', values: 9999999x30 100000x60}
+      - {series: 'shearpin_certificate_warning_timestamp_seconds', values: 9999999x30 60x60}
     alert_rule_test:
       - {alertname: ShearpinCertificateExpires, eval_time: 29m}
       - alertname: ShearpinCertificateExpires
@@ -392,9 +392,9 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning}
             exp_annotations:
-              summary: A certificate expires within two weeks, or has expired
+              summary: A certificate expires soon, or has expired
               description: The label key names the chain, and shearpin status the certificate, which may be an issuer. Replace it.
-              runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/reference.md#changes
+              runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/engines.md#certificates
   - input_series:
       - {series: 'shearpin_auto_failover_count', values: 0x30 1x10 0x49}
       - {series: 'shearpin_auto_failover_released{node="n1"}', values: _x42 1x48}
@@ -715,8 +715,8 @@ tests:
               description: A crash would lose them on that node. Its disk is too slow or full, or its engine has stopped writing this bucket.
               runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/runbooks.md#an-engine-that-doesnt-write-to-disk
   - input_series:
-      - {series: 'shearpin_port_certificate_expiry_timestamp_seconds{node="n1",addr="db1:11207"}', values: 9999999x30 100000x60}
-      - {series: 'shearpin_certificate_expiry_timestamp_seconds', values: 9999999x60 100000x30}
+      - {series: 'shearpin_port_certificate_warning_timestamp_seconds{node="n1",addr="db1:11207"}', values: 9999999x30 60x60}
+      - {series: 'shearpin_certificate_warning_timestamp_seconds', values: 9999999x60 60x30}
     alert_rule_test:
       - {alertname: ShearpinPortCertificateExpires, eval_time: 29m}
       - {alertname: ShearpinPortCertificateExpires, eval_time: 70m}
@@ -725,6 +725,6 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, node: n1, addr: 'db1:11207'}
             exp_annotations:
-              summary: A certificate at db1:11207 expires within two weeks, or has expired
+              summary: A certificate at db1:11207 expires soon, or has expired
               description: No new client can connect after that. shearpin status says which certificate of the chain it is.
-              runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/reference.md#changes
+              runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/engines.md#certificates

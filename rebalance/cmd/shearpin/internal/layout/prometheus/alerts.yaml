@@ -350,24 +350,24 @@ groups:
           description: Clients that reach it read old data, and their writes are lost. Turn it off. shearpin status says which.
           runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/runbooks.md#two-machines-are-lost
       - alert: ShearpinCertificateExpires
-        expr: shearpin_certificate_expiry_timestamp_seconds - time() < 14 * 86400
+        expr: shearpin_certificate_warning_timestamp_seconds < time()
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: A certificate expires within two weeks, or has expired
+          summary: A certificate expires soon, or has expired
           description: The label key names the chain, and shearpin status the certificate, which may be an issuer. Replace it.
-          runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/reference.md#changes
+          runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/engines.md#certificates
       # This covers engines whose files no agent knows. It is silent while the previous alert fires, which usually has the same cause.
       - alert: ShearpinPortCertificateExpires
         expr: |
-          shearpin_port_certificate_expiry_timestamp_seconds - time() < 14 * 86400
-          unless on () shearpin_certificate_expiry_timestamp_seconds - time() < 14 * 86400
+          shearpin_port_certificate_warning_timestamp_seconds < time()
+          unless on () shearpin_certificate_warning_timestamp_seconds < time()
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: 'A certificate at {{ $labels.addr }} expires within two weeks, or has expired'
+          summary: 'A certificate at {{ $labels.addr }} expires soon, or has expired'
           description: No new client can connect after that. shearpin status says which certificate of the chain it is.
-          runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/reference.md#changes
+          runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/engines.md#certificates
       - alert: ShearpinBackupTooOld
         expr: abs(time() - shearpin_backup_completed_timestamp_seconds) > 36 * 3600
         labels: {severity: warning}
