@@ -30,19 +30,21 @@ func TestArchitectureListsTheManagersPartsByLayer(t *testing.T) {
 	require.True(t, found, "the section is missing")
 	section, _, _ = strings.Cut(section, "\n#")
 
-	rows := regexp.MustCompile("(?m)^\\| (\\d+) \\| `([^`]+)` \\|")
+	rows, names := regexp.MustCompile(`(?m)^\| (\d+) \| (.*) \|$`), regexp.MustCompile("`([^`]+)`")
 	var listed []string
 	above, number := len(layers), 0
 	for _, row := range rows.FindAllStringSubmatch(section, -1) {
-		name := row[2]
-		rowLayer := layer(internal + name)
-		assert.LessOrEqualf(t, rowLayer, above, "%s is in a higher layer than the row above it", name)
-		if rowLayer != above {
-			number++
+		for _, quoted := range names.FindAllStringSubmatch(row[2], -1) {
+			name := quoted[1]
+			itsLayer := layer(internal + name)
+			assert.LessOrEqualf(t, itsLayer, above, "%s is in a higher layer than the package before it", name)
+			if itsLayer != above {
+				number++
+			}
+			above = itsLayer
+			assert.Equalf(t, strconv.Itoa(number), row[1], "the number of the layer of %s", name)
+			listed = append(listed, name)
 		}
-		above = rowLayer
-		assert.Equalf(t, strconv.Itoa(number), row[1], "the number of the layer of %s", name)
-		listed = append(listed, name)
 	}
 	assert.ElementsMatch(t, slices.Collect(maps.Keys(packages)), listed, "A has the packages that exist, and B those in the table")
 }
