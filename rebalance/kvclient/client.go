@@ -104,8 +104,9 @@ func (o Options) Format(f fmt.State, verb rune) { route.Options(o).Format(f, ver
 // And no write is stuck behind it, because the client sends nothing else on that connection.
 //
 // There is one exception. If the bucket gets a minimum durability, its plain writes become durable
-// writes, but the client only learns of that with the next map. The writes that it has pipelined
-// until then may wait for a dead replica one after another, for 30 s each.
+// writes, but the client only learns of that with the next map, usually within 2.5 s. With a
+// manager other than Shearpin, it may never learn of it. The writes that it has pipelined until
+// then may wait for a dead replica one after another, for 30 s each.
 //
 // # Connections
 //
@@ -116,7 +117,13 @@ func (o Options) Format(f fmt.State, verb rune) { route.Options(o).Format(f, ver
 // A durable write that waits for a dead replica keeps its connection busy, and such writes must not
 // tie up all connections. So the writes that need the same replicas get at most half of the
 // connections that other writes aren't using. Any further writes for those replicas wait in a
-// queue.
+// queue. A write that times out there was never sent. Calls of [Client.Do] whose vbuckets have the
+// same nodes share connections once more than 18 run at a time, so a plain write in such a call may
+// then wait behind a durable one.
+//
+// If a firewall silently drops all connections of one kind while they are in use, the writes of
+// that kind wait for a minute. While durable writes are slow, and for a minute afterwards, the
+// client takes longer to notice dropped connections, so more writes may time out.
 type Client route.Client
 
 // UnansweredError means that a write was sent but not answered. The write may have been executed,
