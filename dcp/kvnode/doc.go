@@ -74,6 +74,24 @@
 // goes down loses everything. Only ephemeral buckets purge tombstones. With auto_delete they evict
 // the oldest documents, rather than the least used.
 //
+// The node's protocol differs from an engine's in these ways:
+//
+//   - If a rollback would need an old version of a document, or a prepare that the copy no longer
+//     has or never got, the node empties that copy, which is then streamed again from the start.
+//   - It refuses stream IDs, change streams, forced compression, flush_uid, extended metadata, and
+//     a DEL_WITH_META that has no attributes. It doesn't negotiate unordered execution.
+//   - If SET_WITH_META or ADD_WITH_META replaces an older version of a document, the node stores a
+//     revision of at least 2, even if the request has a lower one.
+//   - It needs a SASL login even with a client certificate. Only some errors have a context.
+//   - It refuses a durable write that is sent on a DCP connection. It also refuses to replicate
+//     durable writes to a consumer that hasn't given its name.
+//   - It opens a stream even if the consumer hasn't set enable_noop.
+//   - It serves no documents during warm-up.
+//   - When a pending vbucket becomes a replica, it refuses the requests that were waiting for it.
+//   - An interruption doesn't stop it from loading a downloaded vbucket file to the end.
+//   - It answers an ADD_STREAM even if the stream's STREAM_END has already arrived, unless the
+//     fault EarlyStreamEnd suppresses the answer.
+//
 // # As a test double
 //
 // Package fault injects faults into nodes: late, lost, duplicated, held, refused or corrupted
