@@ -52,8 +52,27 @@ type memoryProvider struct{ *persistence.InMemoryProvider }
 
 func (p memoryProvider) GetState() persistence.ProviderState { return p }
 
-// Up to version 1.2, the journal of a supervised actor had a counter as its key. To keep such a
-// journal, copy it to the name of the actor before that actor starts.
+// An actor without a name has a counter in the key of its journal, such as $_2 or bank/$1. Once it
+// has a name, the key is Options.NamePrefix, then the name, and then /child for a child of that
+// name. Shearpin can't move the journal, because it doesn't know which actor had which counter:
+//
+//  1. While the old program is still running, note the key of each persistent actor and of its
+//     descendants, which the method Name of persistence.Mixin returns. If the program has already
+//     stopped, look for keys that contain $, and identify the journals by their events.
+//  2. Stop the program, and back up the database.
+//  3. Give the events and the snapshots of each journal the new key, and keep their indexes. Change
+//     the keys in the database, or use copyJournal if the provider still has all events.
+//  4. Start the new program, and check the actors' state before you delete the old keys. If the
+//     program builds a PID from Name, use Self instead.
+//
+// One actor may have several journals, if a restart gave it a new counter. The key from step 1 has
+// its latest state, and an earlier counter has what it lost at a restart. A journal under its name
+// has what it wrote before it ran under Shearpin. Only the application can tell whether these can
+// be combined. Don't copy one over another: append the events in order, with new indexes, and leave
+// out the snapshots.
+//
+// If the program has ever changed the order in which it starts its actors, two actors may have had
+// the same counter in different runs. One journal may then contain the events of both.
 func ExampleActor_journal() {
 	store := memoryProvider{persistence.NewInMemoryProvider(100)}
 	store.PersistEvent("$_2", 0, wrapperspb.String(" apple"))
