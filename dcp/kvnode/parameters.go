@@ -115,8 +115,8 @@ func (b *bucket) saveParameters(given map[string]string) mcbp.Status {
 }
 
 // storedParameters is the form in which a bucket's parameters are stored in its file. MaxTTL
-// overrides its entry in Parameters, and so has to be written for release 1.3. Inflate is only
-// read: the oldest files have no Parameters.
+// overrides its entry in Parameters, and so always has to be written. Inflate is only read: the
+// oldest files have no Parameters.
 type storedParameters struct {
 	Parameters map[string]string `json:"parameters,omitempty"`
 	MaxTTL     int64             `json:"max_ttl,omitempty"`

@@ -47,7 +47,7 @@ func migrated(t *testing.T, s store.Store) map[string]string {
 	return records
 }
 
-// Release 1.3 refuses any higher version.
+// The previous release refuses any higher version.
 func TestEveryStoreOpensWithSchemaVersion7(t *testing.T) {
 	for version := 1; version <= 7; version++ {
 		assert.Equal(t, "7", migrated(t, oldStore(t, map[string]string{"schema": strconv.Itoa(version)}))["schema"])

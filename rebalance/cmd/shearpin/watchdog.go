@@ -15,8 +15,7 @@ import (
 
 // This file lets systemd restart a manager or an agent that hangs.
 //
-// The units don't set WatchdogSec, because systemd would then keep killing a program of release 1.3
-// that runs under them. They set [watchdogVariable] instead, and the program arms the watchdog.
+// The units set [watchdogVariable] rather than WatchdogSec, and the program arms the watchdog.
 
 // watchdogVariable is the environment variable with the watchdog's timeout. 0 and infinity turn the
 // watchdog off.
