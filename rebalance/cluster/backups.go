@@ -30,6 +30,8 @@ type BackupStatus struct {
 	// Node and Copied describe the last complete backup, as in [BackupAttempt].
 	Node   string `json:"node,omitempty"`
 	Copied bool   `json:"copied,omitempty"`
+	// LastCopied is when the last backup that was copied ended; zero if there was none.
+	LastCopied time.Time `json:"last_copied,omitzero"`
 	// Retired means that the backups no longer count, because they weren't copied, and the machine
 	// of Node has left the cluster. Completed is then zero.
 	Retired bool `json:"retired,omitempty"`

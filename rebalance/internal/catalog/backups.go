@@ -1,6 +1,7 @@
 package catalog
 
 import (
+	"cmp"
 	"context"
 	"maps"
 	"net"
@@ -31,7 +32,11 @@ func (ms *Members) RecordBackup(ctx context.Context, docs []store.BucketDoc, uui
 	return ms.Change(ctx, func(doc *ClusterDocument) error {
 		status, now := doc.Backups[uuid], time.Now().UTC()
 		if attempt.Complete != "" {
-			status = cluster.BackupStatus{Completed: now, Node: attempt.Node, Copied: attempt.Copied}
+			status = cluster.BackupStatus{Completed: now, Node: attempt.Node, Copied: attempt.Copied, LastCopied: status.LastCopied}
+			if attempt.Copied {
+				status.LastCopied = now
+			}
+			attempt.Error = cmp.Or(attempt.Error, missingCopy(status.LastCopied, now))
 		}
 		status.Failed, status.Error = time.Time{}, attempt.Error
 		if attempt.Error != "" {
@@ -46,6 +51,25 @@ func (ms *Members) RecordBackup(ctx context.Context, docs []store.BucketDoc, uui
 		doc.Backups = all
 		return nil
 	})
+}
+
+// A backup that isn't copied off its machine is an error while the last copy's age is between these
+// bounds. Before that, it may be an extra backup between two nights. After that, the operator has
+// been told for long enough, and must have chosen to do without copies.
+const (
+	copyOverdue   = 36 * time.Hour
+	copyAbandoned = 30 * 24 * time.Hour
+)
+
+// missingCopy returns the error of a complete backup if copying has stopped, or else "". The backup
+// command can't notice that itself: a machine that has taken the timer over from a lost one simply
+// has no copy command.
+func missingCopy(lastCopied, now time.Time) string {
+	if clocks.IsWithin(copyOverdue, lastCopied, now) || !clocks.IsWithin(copyAbandoned, lastCopied, now) {
+		return ""
+	}
+	return "the backup was not copied off its machine, and none has been since " + lastCopied.Format(time.DateOnly) +
+		": set SHEARPIN_BACKUP_COPY on the machine that now makes the backups"
 }
 
 // ForgetBackups drops the backup status of the buckets that are not among docs.

@@ -3,12 +3,15 @@ package catalog
 import (
 	"encoding/json"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/shearpin/shearpin/actors/actortest"
 	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/store"
 )
 
 // firstBackupRecords is the first format, with every field set. Never change it.
@@ -51,4 +54,36 @@ func TestBackupsThatAreOnlyOnARetiredMachineNoLongerCount(t *testing.T) {
 		"copied": {Completed: night, Node: "n2", Copied: true}, "elsewhere": {Completed: night}, "earlier": {Node: "n3", Retired: true},
 	}, doc.Backups)
 	assert.False(t, stored.Backups["local"].Retired, "others may be reading the earlier document")
+}
+
+// If the timer's machine is lost, the manager that takes the timer over may have no copy command.
+func TestBackupsThatAreNoLongerCopiedAreReported(t *testing.T) {
+	const day = 24 * time.Hour
+	synctest.Test(t, func(t *testing.T) {
+		kept := store.NewMemory()
+		defer func() { assert.NoError(t, kept.Close()) }()
+		backUp := func(after time.Duration, attempt cluster.BackupAttempt) cluster.BackupStatus {
+			actortest.Elapse(after)
+			ms := NewMembers(cluster.Config{Store: kept}) // the leader may change too
+			require.NoError(t, ms.RecordBackup(t.Context(), nil, "u", attempt))
+			return ms.Latest().Backups["u"]
+		}
+		local, copied := cluster.BackupAttempt{Complete: "u"}, cluster.BackupAttempt{Complete: "u", Copied: true}
+
+		assert.Empty(t, backUp(0, local).Error, "no backup has ever been copied")
+		assert.Empty(t, backUp(2*day, copied).Error)
+		assert.Empty(t, backUp(day/2, local).Error, "an operator may make an extra backup between two nights")
+		for range 2 {
+			status := backUp(3*day/2, local)
+			assert.Contains(t, status.Error, "not copied off its machine, and none has been since 2000-01-03")
+			assert.WithinDuration(t, time.Now(), status.Failed, 0)
+			assert.WithinDuration(t, time.Now(), status.Completed, 0, "the backup itself can be restored")
+		}
+		assert.Equal(t, "why", backUp(day, cluster.BackupAttempt{Error: "why"}).Error)
+		assert.NotEmpty(t, backUp(day, local).Error, "a failed backup doesn't end the report")
+
+		assert.Empty(t, backUp(day, copied).Error)
+		assert.NotEmpty(t, backUp(29*day, local).Error)
+		assert.Empty(t, backUp(2*day, local).Error, "the operator has chosen to do without copies")
+	})
 }

@@ -584,7 +584,7 @@ tests:
           - exp_labels: {severity: warning, bucket: orders}
             exp_annotations:
               summary: The last backup of orders failed
-              description: shearpin status says why. The next complete backup ends this alert.
+              description: shearpin status says why. The next backup without an error ends this alert.
               runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/backup.md#when-backups-stop
   - input_series:
       - {series: 'shearpin_compaction_failing_files{bucket="orders",node="n1"}', values: 0x5 1x5}

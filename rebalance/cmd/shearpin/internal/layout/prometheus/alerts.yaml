@@ -389,7 +389,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: The last backup of {{ $labels.bucket }} failed
-          description: shearpin status says why. The next complete backup ends this alert.
+          description: shearpin status says why. The next backup without an error ends this alert.
           runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/backup.md#when-backups-stop
       - alert: ShearpinCopiesDiffer
         expr: shearpin_verify_differing_vbuckets > 0
