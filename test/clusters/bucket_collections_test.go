@@ -138,6 +138,22 @@ func TestABucketIsCreatedAgainWithItsCollections(t *testing.T) {
 	awaitManifests(w, `"paid"`, "nothing", "n0", "n1")
 }
 
+// The periodic check would only make up for the change after 30 s.
+func TestANodeThatHasMissedAChangeOfTheCollectionsGetsItSoon(t *testing.T) {
+	script := fault.NewScript(1)
+	w := clustertest.NewWith(t, 2, 2, clustertest.Orders, func(o *kvnode.Options) { o.Faults = script })
+	for _, name := range []string{"paid", "open"} { // the manager's first check may come late enough to send the first
+		_, err := script.Add(fault.Rule{
+			Match: fault.Match{Node: "n1", Direction: fault.Received, Opcodes: []mcbp.Opcode{mcbp.OpSetManifest}},
+			Times: 2, Do: fault.Answer{Status: mcbp.StatusTemporaryFailure},
+		})
+		require.NoError(t, err)
+		status, text := w.ManageCollections("POST", "/_default/collections", "name="+name)
+		require.Equal(t, http.StatusOK, status, text)
+		awaitManifests(w, name, "nothing", "n0", "n1")
+	}
+}
+
 // Engines up to 7.6 load the manifest of an earlier bucket of the same name from disk. It may have
 // a higher uid, and use the same ids for other collections.
 func TestManifestOfEarlierBucketNeverReplacesCurrentManifest(t *testing.T) {

@@ -22,6 +22,8 @@ import (
 type announcer struct {
 	actors.Base
 	publisher *Publisher
+	// retries has the nodes and buckets for which an [announceSoon] is going to be repeated.
+	retries map[target]bool
 }
 
 // AnnounceInterval is how often the [announcer] checks each bucket's capabilities and collections
@@ -41,6 +43,7 @@ type (
 		waited       time.Duration
 	}
 	announceRefused announceSoon
+	announceAgain   announceSoon
 	// listChanged means that the list of nodes has changed. The announcer then sends the new list
 	// to the members that serve no bucket.
 	listChanged struct{}
@@ -52,6 +55,7 @@ type (
 const refusedInterval = 250 * time.Millisecond
 
 func (a *announcer) Init(c *actors.Context) error {
+	a.retries = map[target]bool{}
 	c.Send(c.Self(), announceDue{})
 	return nil
 }
@@ -79,7 +83,13 @@ func (a *announcer) HandleInfo(c *actors.Context, msg any) error {
 			return announceEnded{}
 		})
 	case announceRefused:
-		c.SendAfter(refusedInterval, announceSoon{m.bucket, m.node, m.waited + refusedInterval})
+		if at := (target{m.bucket, m.node}); !a.retries[at] {
+			a.retries[at] = true
+			c.SendAfter(refusedInterval, announceAgain{m.bucket, m.node, m.waited + refusedInterval})
+		}
+	case announceAgain:
+		delete(a.retries, target{m.bucket, m.node})
+		return a.HandleInfo(c, announceSoon(m))
 	case announceEnded:
 		if m.due {
 			c.SendAfter(AnnounceInterval, announceDue{})
@@ -130,10 +140,21 @@ func (p *Publisher) announceOne(ctx context.Context, bucket string) (allowed boo
 	return true
 }
 
-// lacksManifest reports whether a server is known to have missed a change of the collections.
+// shareSoon has the announcer send a bucket's manifest to the servers that have missed a change of
+// the collections. Their clients can't use a new collection until then.
+func (p *Publisher) shareSoon(ctx context.Context, doc store.BucketDoc) {
+	for _, node := range doc.Servers {
+		if p.lacksManifest(ctx, doc.Name, node) {
+			p.System.Whereis(announcerName).Send(announceRefused{bucket: doc.Name, node: node})
+		}
+	}
+}
+
+// lacksManifest reports whether a server is known to have missed a change of the collections. A
+// dead server doesn't count, because it gets the manifest when it returns.
 func (p *Publisher) lacksManifest(ctx context.Context, bucket, node string) bool {
 	doc, err := p.Buckets.Look(ctx, bucket)
-	if err != nil || !slices.Contains(doc.Servers, node) {
+	if err != nil || !slices.Contains(doc.Servers, node) || p.Gone(node) {
 		return false
 	}
 	record, err := collections.ParseRecord(doc.Collections)

@@ -57,7 +57,10 @@ func (l CollectionsLock) Change(ctx context.Context, edit collections.Edit, guar
 	m := l.publisher.forClient(l.bucket)
 	hold := m.checkNotHeld(ctx)
 	if hold == nil {
-		return collections.Change(ctx, m, edit, guard)
+		if uid, err = collections.Change(ctx, m, edit, guard); errors.Is(err, collections.ErrIncomplete) {
+			l.publisher.shareSoon(ctx, m.doc)
+		}
+		return uid, err
 	}
 	if current, err := l.publisher.Manifest(ctx, l.bucket); err == nil {
 		return 0, cmp.Or(edit(new(current.Successor())), hold)
