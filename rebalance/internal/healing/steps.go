@@ -8,6 +8,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/shearpin/shearpin/actors/task"
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
 	"github.com/shearpin/shearpin/rebalance/internal/orchestrator"
@@ -147,10 +148,8 @@ func (s *Service) saveDiverged(ctx context.Context, next *step) error {
 	name := next.nodes[0]
 	// Let the node load its buckets first. That may take long, and no other operation can run
 	// during the call of Exclusively below.
-	for _, doc := range next.basis.leftBuckets(next) {
-		if err := s.Janitor.Load(ctx, name, []store.BucketDoc{doc}); err != nil {
-			return &bucketError{warmUpError{err}, doc.Name}
-		}
+	if err := s.load(ctx, name, next.basis.leftBuckets(next)); err != nil {
+		return err
 	}
 	if next.kind == returnStep {
 		s.Health.CheckClocks(ctx, "", next.nodes[:1]) // if this fails, the rebalance reads the clock again
@@ -183,6 +182,22 @@ func (s *Service) saveDiverged(ctx context.Context, next *step) error {
 		}
 		return s.addBack(ctx, next, f.Buckets)
 	})
+}
+
+// load makes a failed-over node load buckets. They load in parallel, because a warm-up mostly waits
+// for the disk. A bucket that fails doesn't interrupt the others, which can return without it.
+func (s *Service) load(ctx context.Context, node string, docs []store.BucketDoc) error {
+	failures := make([]error, len(docs))
+	var loads task.Group
+	for i, doc := range docs {
+		loads.Go(func() {
+			if err := s.Janitor.Load(ctx, node, []store.BucketDoc{doc}); err != nil {
+				failures[i] = &bucketError{warmUpError{err}, doc.Name}
+			}
+		})
+	}
+	loads.Wait()
+	return cmp.Or(failures...)
 }
 
 // interrupt stops a running rebalance that is rebuilding replicas or moving actives back, so that
