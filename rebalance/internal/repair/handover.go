@@ -48,6 +48,8 @@ const (
 	// [failover.awaitDisks]. It is short, because some durable writes hang during that wait. The
 	// leaving nodes no longer replicate, but the actives still count on them for a majority.
 	diskTimeout = 2 * time.Second
+	// awaitedValidFor is how long after [Repairer.AwaitPersisted] a failover may rely on that wait.
+	awaitedValidFor = 5 * time.Second
 	// diskStallTimeout is how long [run.awaitCopies] keeps waiting without progress, that is,
 	// without being done with any further vbucket.
 	diskStallTimeout = time.Minute
@@ -58,8 +60,13 @@ var errDisksStalled = errors.New("no progress for a minute")
 // awaitDisks keeps a planned stop from removing the only persisted copy of a write. For each
 // vbucket with a copy on a leaving node, it waits until the active has persisted its current data.
 //
-// Call it after the streams into the leaving nodes have ended, so that those nodes can't receive
-// any later changes.
+// A busy engine needs longer than [diskTimeout] for that. But if [Repairer.AwaitPersisted] has just
+// succeeded, all copies have the older writes on disk. For the writes since then, it is enough that
+// a majority of the chain has them without the leaving nodes, because a crash of one node then
+// loses none.
+//
+// Call awaitDisks after the streams into the leaving nodes have ended, so that those nodes can't
+// receive any later changes.
 func (f *failover) awaitDisks(ctx context.Context) {
 	leaving := lists.Intersect(f.nodes, f.handedOver())
 	concerns := func(c vbmap.Chain) bool {
@@ -67,13 +74,29 @@ func (f *failover) awaitDisks(ctx context.Context) {
 	}
 	ctx, cancel := context.WithTimeout(ctx, diskTimeout)
 	defer cancel()
-	isPersisted := func(high uint64, active workercmd.Copy, _ []workercmd.Copy) bool { return active.Persisted >= high }
-	if _, err := f.awaitCopies(ctx, f.ready, concerns, ofActive(isPersisted)); err != nil {
+	awaited := f.record(f.bucket).awaited.Load()
+	hasOlderOnDisk := awaited != nil && slices.Equal(leaving, []string{awaited.leaving}) && f.now().Sub(awaited.at) < awaitedValidFor
+	isSafe := func(high uint64, active workercmd.Copy, replicas []workercmd.Copy) bool {
+		return active.Persisted >= high || (hasOlderOnDisk && isOnMajority(high, active, replicas))
+	}
+	if _, err := f.awaitCopies(ctx, f.ready, concerns, ofActive(isSafe)); err != nil {
 		// Go ahead although some actives may have unpersisted writes. If a crash loses those
 		// writes, the manager notices when the leaving node returns, because its copies are always
 		// compared with the actives.
 		f.log("failover").Info("disks_not_awaited", "err", err)
 	}
+}
+
+// isOnMajority reports whether an active and the given replicas have the changes up to a seqno on a
+// majority of the active's topology.
+func isOnMajority(seqno uint64, active workercmd.Copy, replicas []workercmd.Copy) bool {
+	having := 1
+	for _, c := range replicas {
+		if c.UUID == active.UUID && c.Complete >= seqno {
+			having++
+		}
+	}
+	return len(active.Topology) == 1 && insync.Majority(having, len(active.Topology[0]))
 }
 
 // AwaitInherited waits until nodes that have moved their actives away can leave without endangering
@@ -121,7 +144,16 @@ func (r *Repairer) AwaitPersisted(ctx context.Context, doc store.BucketDoc, leav
 	if len(behind) > 0 {
 		return fmt.Errorf("in %q, writes have not reached the disk of %s: %w", doc.Name, advice.And(behind), err)
 	}
+	if err == nil {
+		r.record(doc.Name).awaited.Store(&awaitedDisks{leaving, r.now()})
+	}
 	return err
+}
+
+// awaitedDisks says for which leaving node [Repairer.AwaitPersisted] has succeeded, and when.
+type awaitedDisks struct {
+	leaving string
+	at      time.Time
 }
 
 // A copyCheck returns the chain positions of the copies that [run.awaitCopies] still has to wait

@@ -30,3 +30,22 @@ func TestAWriteThatOthersHaveConfirmedIsAwaitedOnTheNewActivesDisk(t *testing.T)
 		assert.Equal(t, want, hasDurableOnDisk(10, workercmd.Copy{HighPrepared: 4, Completed: 8, Persisted: persisted}, nil), persisted)
 	}
 }
+
+// The leaving node isn't queried, so its copy is the zero value.
+func TestOnlyTheRemainingCopiesOfTheSameHistoryMakeAMajority(t *testing.T) {
+	for name, c := range map[string]struct {
+		slots int
+		other workercmd.Copy
+		want  bool
+	}{
+		"two of three":        {3, workercmd.Copy{UUID: 1, HighSeqno: 10, Complete: 10}, true},
+		"two of four":         {4, workercmd.Copy{UUID: 1, HighSeqno: 10, Complete: 10}, false},
+		"in a snapshot":       {3, workercmd.Copy{UUID: 1, HighSeqno: 10, Complete: 9}, false},
+		"another history":     {3, workercmd.Copy{UUID: 2, HighSeqno: 10, Complete: 10}, false},
+		"only the active":     {2, workercmd.Copy{}, false},
+		"the other is silent": {3, workercmd.Copy{}, false},
+	} {
+		active := workercmd.Copy{UUID: 1, Topology: [][]string{make([]string, c.slots)}}
+		assert.Equal(t, c.want, isOnMajority(10, active, []workercmd.Copy{{}, c.other}), name)
+	}
+}

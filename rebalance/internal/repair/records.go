@@ -38,6 +38,8 @@ type record struct {
 	// maps a node to the time of its interruption. It isn't guarded by mu, so that
 	// [Repairer.StreamsInterrupted] never has to wait for the store.
 	interrupted sync.Map
+	// awaited is nil until [Repairer.AwaitPersisted] succeeds.
+	awaited atomic.Pointer[awaitedDisks]
 }
 
 func (r *Repairer) record(bucket string) *record {
