@@ -24,8 +24,8 @@ func detach(v reflect.Value) {
 	}
 	switch v.Kind() {
 	case reflect.Struct:
-		for _, field := range v.Fields() {
-			detach(field)
+		for _, i := range fieldsToDetach(v.Type()) {
+			detach(v.Field(i))
 		}
 	case reflect.Interface:
 		v.Set(copyOf(v.Elem()))
@@ -50,6 +50,24 @@ func copyOf(v reflect.Value) reflect.Value {
 	copied.Set(v)
 	detach(copied)
 	return copied
+}
+
+// detachedFields caches the results of [fieldsToDetach], because describing a field costs more than
+// copying it.
+var detachedFields sync.Map
+
+// fieldsToDetach returns the indexes of a struct's fields that may refer to memory.
+func fieldsToDetach(t reflect.Type) (indexes []int) {
+	if cached, isKnown := detachedFields.Load(t); isKnown {
+		return cached.([]int)
+	}
+	for field := range t.Fields() {
+		if hasReferences(field.Type) {
+			indexes = append(indexes, field.Index...)
+		}
+	}
+	detachedFields.Store(t, indexes)
+	return indexes
 }
 
 // opaqueTypes caches the results of [isOpaque], which would otherwise inspect a struct type's
