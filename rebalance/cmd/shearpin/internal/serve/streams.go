@@ -65,11 +65,18 @@ func newFollower(run *rebalance.Run) *follower {
 	return &follower{run: run, changed: make(chan struct{})}
 }
 
+// pausePerMove spaces the updates of a rebalance's progress out. Each lists all moves in flight, and
+// hundreds of those would take the CPU time that the engines need to finish them.
+const pausePerMove = 4 * time.Millisecond
+
 // watch follows the rebalance until the rebalance or ctx has ended. lost reports whether the
 // manager has lost its store, and blameStop is [Manager.blameStop].
 func (f *follower) watch(ctx context.Context, lost func() bool, blameStop func(error) error) {
 	for progress := range f.run.Progress() {
 		f.publish(client.Update{Progress: &progress})
+		pause, cancel := context.WithTimeout(ctx, min(time.Duration(len(progress.InFlight))*pausePerMove, time.Second))
+		_, _ = f.run.Wait(pause) // the end of the rebalance cuts the pause short, and is handled below
+		cancel()
 	}
 	// The loop above only ends when the rebalance or its orchestrator has ended, so Wait returns at
 	// once.
