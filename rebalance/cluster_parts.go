@@ -154,6 +154,7 @@ func newCluster(config Config, d derived, documents *store.Buckets, connect netw
 		LacksBucket: engineconn.WithoutBucket,
 		Former:      c.formerBuckets, Frozen: c.limits.Frozen, Log: config.Log,
 		Silent: func(node health.Node) error { return nodes.DownError(nodes.NodeStatus(node), nil) }, Changed: c.handleNodeChanged,
+		Measured: func() { healing.PollNow(c.system) },
 	})
 	c.leadership = &nodes.Leadership{
 		Log: config.Log, Buckets: documents, Manager: nodes.RandomHex(8), Supersede: config.Supersede, Volatile: d.isVolatile,
@@ -311,7 +312,8 @@ func (c *Cluster) newRemote(documents *store.Buckets, local *bucketworker.Pool) 
 		},
 		Limit: local.Limit, Errors: &catalog.PeerErrors, Public: nodes.PublicAgentError,
 		Events: c.replicationEvents, SupervisorEvents: c.supervisorEvents, Announce: c.announce, StateSet: c.stateSet,
-		Changed: c.handleAgentChanged, Log: c.config.Log,
+		StopAsked: func(node string) { health.MeasureNow(c.system, node) },
+		Changed:   c.handleAgentChanged, Log: c.config.Log,
 	})
 }
 

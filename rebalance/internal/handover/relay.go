@@ -70,6 +70,10 @@ func (r *Relay) Mark() (none Stop) {
 	return asked.Stop
 }
 
+// LatestID returns the ID of the latest request, whether or not it is current. It is cheaper than
+// [Relay.Mark].
+func (r *Relay) LatestID() string { return get[Stop](r, RequestFile).ID }
+
 // pending returns the latest request in the [Mailbox], if any.
 //
 // If the request has had its final answer, pending sets its Deadline to the time of that answer, so

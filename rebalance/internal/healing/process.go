@@ -27,6 +27,9 @@ func (s *Service) Process() actors.Process {
 	return &process{Service: s, memory: newMemory(), cancel: map[kind]context.CancelFunc{}, log: s.Log.With("part", Name)}
 }
 
+// PollNow makes the process look at the cluster at once.
+func PollNow(system *actors.System) { system.Whereis(Name).Send(pollDue{}) }
+
 type process struct {
 	actors.Base
 	*Service

@@ -8,6 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/handover"
 	"github.com/shearpin/shearpin/rebalance/internal/util/hoststat"
 )
 
@@ -87,6 +88,17 @@ func TestACleanStopIsNotFlapping(t *testing.T) {
 	}
 	restart(false)
 	c.expect(t, cluster.NodeUp, cluster.NodeFlapping)
+}
+
+// The handover would begin again if the request to stop disappeared for a moment.
+func TestAnOlderReportDoesNotHideARequestToStop(t *testing.T) {
+	c := newClinic()
+	c.pass(time.Minute, c.answers)
+	stop := Report{Time: c.now, Stop: handover.Stop{ID: "x", Deadline: c.now.Add(time.Minute)}}
+	effects := c.handleUrgentMeasurement("n1", reading{stop, c.now, c.now}, c.now)
+	c.handleMeasurement("n1", reading{Report{Time: c.now}, c.now.Add(-time.Second), c.now})
+	assert.Equal(t, "x", c.nodes["n1"].Machine.Stop.ID)
+	assert.Equal(t, []effect{show{c.nodes["n1"].Node}}, effects)
 }
 
 func TestACleanStopWithAWrongDateHidesNoLaterCrash(t *testing.T) {

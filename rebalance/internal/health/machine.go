@@ -395,7 +395,7 @@ func (m *machine) handleInspection(name string, found map[string]bool, usage map
 // handleMeasurement handles a report of a node's agent.
 func (m *machine) handleMeasurement(name string, r reading) {
 	n := m.nodes[name]
-	if n == nil {
+	if n == nil || r.asked.Before(n.measured) { // an older report may lack the request to stop
 		return
 	}
 	offset := clocks.Offset(r.Time, r.asked, r.answered)
@@ -420,6 +420,17 @@ func (m *machine) handleMeasurement(name string, r reading) {
 		n.crashes.handleCleanStop(n.stopped.Add(m.frozen)) // an exit may be noticed a little later
 	}
 	n.measured = r.asked
+}
+
+// handleUrgentMeasurement handles a report that was fetched without a check of the node's buckets.
+func (m *machine) handleUrgentMeasurement(name string, r reading, now time.Time) []effect {
+	m.discountSuspension(now)
+	n := m.nodes[name]
+	if n == nil {
+		return nil
+	}
+	m.handleMeasurement(name, r)
+	return m.updateState(n, now)
 }
 
 // updateState updates the state of a node, and returns an effect if it has changed.

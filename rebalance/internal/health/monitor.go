@@ -65,7 +65,10 @@ type Options struct {
 	Silent func(Node) error
 	// Changed is called for each change, in order. It must not block.
 	Changed func(Change)
-	Log     *slog.Logger
+	// Measured is called when [Monitor.Node] shows the report that [MeasureNow] has asked for. It
+	// must not block.
+	Measured func()
+	Log      *slog.Logger
 }
 
 // Monitor continuously checks the health of all nodes. Its methods never wait for a node, and may
@@ -196,6 +199,12 @@ func CheckNow(system *actors.System, nodes []string) {
 	system.Whereis(processName).Send(checkNow{nodes})
 }
 
+// MeasureNow fetches the report of a node's agent immediately, instead of with the next check of
+// the node's buckets.
+func MeasureNow(system *actors.System, node string) {
+	system.Whereis(processName).Send(measureNow{node})
+}
+
 // Child describes the process that checks the nodes.
 func (m *Monitor) Child() supervisor.ChildSpec {
 	return supervisor.Worker(processName, func() actors.Process {
@@ -219,9 +228,14 @@ const tickTime = 200 * time.Millisecond
 
 // The messages of the process.
 type (
-	tick     struct{}
-	checkNow struct{ names []string }
-	answered struct{ name string }
+	tick       struct{}
+	checkNow   struct{ names []string }
+	answered   struct{ name string }
+	measureNow struct{ name string }
+	measured   struct {
+		name    string
+		machine *reading
+	}
 	// opened says that a node has accepted a connection.
 	opened struct {
 		name       string
@@ -266,6 +280,19 @@ func (p *process) HandleInfo(c *actors.Context, msg any) error {
 		p.perform(c, p.machine.tick(names, now))
 	case checkNow:
 		p.perform(c, p.machine.checkNow(m.names, now))
+	case measureNow:
+		if connection := p.connections[m.name]; connection != nil {
+			c.Go(func(ctx context.Context) any {
+				ctx, cancel := context.WithTimeout(ctx, inspectLimit)
+				defer cancel()
+				return measured{m.name, p.measure(ctx, m.name, connection)}
+			})
+		}
+	case measured:
+		if m.machine != nil {
+			p.perform(c, p.machine.handleUrgentMeasurement(m.name, *m.machine, now))
+			p.Measured()
+		}
 	case opened:
 		if p.machine.nodes[m.name] == nil {
 			_ = m.connection.Close()

@@ -210,6 +210,8 @@ func (es *eventStream) deliver(event any) {
 		es.peer.SupervisorEvents.Publish(e)
 	case wire.StateSet:
 		es.peer.StateSet(e.Bucket, e.Node, e.CopyState)
+	case wire.StopAsked:
+		es.peer.StopAsked(es.peer.node)
 	}
 }
 

@@ -72,6 +72,8 @@ type Options struct {
 	// process that sent the event, or empty.
 	Announce func(instance string, e dcp.Event)
 	StateSet func(bucket, node string, s workercmd.CopyState)
+	// StopAsked is called when a node has asked to stop its engine. It must not block.
+	StopAsked func(node string)
 	// Changed is called when an agent has connected, disconnected, restarted or refused this
 	// manager. It must not block.
 	Changed func(Peer)

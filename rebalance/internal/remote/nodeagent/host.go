@@ -408,6 +408,10 @@ func (s *serverProcess) open(c *actors.Context) error {
 	}
 	h.server.Store(s.server)
 	h.fence.start(c, s.server.leaderSilence)
+	c.Go(func(ctx context.Context) any {
+		s.server.announceStops(ctx)
+		return nil
+	})
 	c.SendAfter(reminderInterval, remind{})
 	return nil
 }

@@ -11,7 +11,8 @@ import (
 	"github.com/shearpin/shearpin/supervisor"
 )
 
-// Event is an event from an agent: about a replication, a process, or a copy whose state was set.
+// Event is an event from an agent: about a replication, a process, a copy whose state was set, or a
+// request to stop the engine.
 type Event struct {
 	// Number is the event's sequence number, which starts at 1 whenever the agent starts.
 	Number uint64    `json:"number"`
@@ -62,7 +63,11 @@ const (
 	streamHeld         = "stream_held"
 	stateSet           = "state_set"
 	processChanged     = "process"
+	stopAsked          = "stop_asked"
 )
+
+// StopAsked says that the agent's report about its machine has a new request to stop the engine.
+type StopAsked struct{ At time.Time }
 
 // StateSet says that the state of a copy was set.
 type StateSet struct {
@@ -79,8 +84,8 @@ func (e *Event) replication() dcp.Replication {
 	return dcp.Replication{Bucket: e.Bucket, Producer: e.Producer, Consumer: e.Consumer, Conn: e.Conn}
 }
 
-// EncodeEvent converts a [dcp.Event], a [supervisor.Event] or a [StateSet] to its wire form,
-// leaving Number unset. ok is false for other values.
+// EncodeEvent converts a [dcp.Event], a [supervisor.Event], a [StateSet] or a [StopAsked] to its
+// wire form, leaving Number unset. ok is false for other values.
 func EncodeEvent(event any, errs *errdata.Codecs) (line Event, ok bool) {
 	switch e := event.(type) {
 	case dcp.ConsumerStarted:
@@ -116,6 +121,8 @@ func EncodeEvent(event any, errs *errdata.Codecs) (line Event, ok bool) {
 		line.VB, line.Seqno = e.VB, e.Seqno
 	case StateSet:
 		line = Event{Kind: stateSet, At: e.At, Bucket: e.Bucket, Consumer: e.Node, Copy: &e.CopyState}
+	case StopAsked:
+		line = Event{Kind: stopAsked, At: e.At}
 	case supervisor.Event:
 		replication, _ := dcp.ReplicationOf(e)
 		line = replicationEvent(processChanged, replication, e.At)
@@ -155,6 +162,8 @@ func (e *Event) Decode(errs *errdata.Codecs) any {
 		if e.Copy != nil {
 			return StateSet{Bucket: e.Bucket, Node: e.Consumer, CopyState: *e.Copy, At: e.At}
 		}
+	case stopAsked:
+		return StopAsked{At: e.At}
 	case processChanged:
 		if p := e.Process; p != nil {
 			event := supervisor.Event{
