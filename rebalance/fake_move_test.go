@@ -36,7 +36,7 @@ const (
 func allNodes() []string { return []string{nodeA, nodeB, nodeC, nodeN} }
 
 // inMoveWorld runs a test on a vbucket with a chain and, where that has an active, 100 documents.
-// Nothing may have gone wrong in it, and no data may be lost.
+// The last one is written durably during the move. Nothing may go wrong, and no data may be lost.
 func inMoveWorld(t *testing.T, chain vbmap.Chain, test func(t *testing.T, w *moveWorld)) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
@@ -44,6 +44,7 @@ func inMoveWorld(t *testing.T, chain vbmap.Chain, test func(t *testing.T, w *mov
 		w.open(4)
 		defer func() { w.close() }()
 		w.begin(chain)
+		w.world.hasDurableWrites.Store(true)
 		test(t, w)
 		assert.Empty(t, w.world.violations)
 	})

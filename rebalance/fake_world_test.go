@@ -23,6 +23,9 @@ import (
 type fakeWorld struct {
 	// purgeReads counts the queries for one vbucket's purge seqno.
 	purgeReads atomic.Int32
+	// hasDurableWrites makes an active's last write a durable one, which its seqnos only show once
+	// it has a topology with two chains. A move then has to wait at its barrier.
+	hasDurableWrites atomic.Bool
 
 	// gate is called without locks held, before the operation happens. A refused operation has not
 	// happened. Ops are numbered from 1 in the order in which they come to the gate.
@@ -39,8 +42,6 @@ type fakeWorld struct {
 	down map[string]bool
 	// flushed means that documents are deleted on request.
 	flushed bool
-	// sized means that nodes report the sizes of their copies, without which there are no sets.
-	sized bool
 	// failedOver are nodes that were failed over, and may be up again.
 	failedOver map[string]bool
 	// estimate and seqno, if they are set, say how far a backfill is and what a node's seqnos are.
@@ -428,10 +429,6 @@ func (k *fakeKV) VBuckets(ctx context.Context) (map[uint16]kv.VBucketInfo, error
 			State: c.state, Topology: c.topology, HighSeqno: c.high, CompleteSeqno: c.high, PersistedSeqno: c.high, UUID: c.log[0].UUID,
 			NumItems: c.high,
 		}
-		if info := infos[vb]; k.world.sized {
-			info.DiskBytes = c.high * documentBytes
-			infos[vb] = info
-		}
 		if info := infos[vb]; k.world.nodes[k.node].isDiskSlow && c.state == mcbp.VBucketReplica {
 			info.PersistedSeqno--
 			infos[vb] = info
@@ -470,6 +467,12 @@ func (k *fakeKV) VBucketSeqno(ctx context.Context, vb uint16) (kv.SeqnoInfo, err
 	}
 	c, err := k.copyOf(vb)
 	info := kv.SeqnoInfo{High: c.high, Persisted: c.high, UUID: uuidOf(c)}
+	if k.world.hasDurableWrites.Load() && c.state == mcbp.VBucketActive && c.high > 0 {
+		info.HighCompleted = c.high
+		if len(c.topology) < 2 {
+			info = kv.SeqnoInfo{High: c.high - 1, Persisted: c.high - 1, UUID: info.UUID}
+		}
+	}
 	if _, reported := k.world.statOverrides(); reported != nil && err == nil {
 		info = reported(k.node, vb, info)
 	}

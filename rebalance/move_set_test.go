@@ -2,6 +2,7 @@ package rebalance
 
 import (
 	"context"
+	"fmt"
 	"strings"
 	"sync"
 	"testing"
@@ -18,8 +19,7 @@ import (
 	"github.com/shearpin/shearpin/test/race"
 )
 
-// afterFailover runs a test on a bucket whose vbuckets are small enough for sets. Half of them
-// have lost a copy with n0.
+// afterFailover runs a test on a bucket in which half of the vbuckets have lost a copy with n0.
 func afterFailover(t *testing.T, vbuckets int, test func(t *testing.T, fc *fakeCluster)) {
 	inFakes(t, 4, 4, BucketConfig{VBuckets: vbuckets, Replicas: 1}, func(t *testing.T, fc *fakeCluster) {
 		fc.janitor()
@@ -27,15 +27,8 @@ func afterFailover(t *testing.T, vbuckets int, test func(t *testing.T, fc *fakeC
 		_, err := fc.cluster.Failover(t.Context(), FailoverRequest{Nodes: []string{"n0"}})
 		require.NoError(t, err)
 		synctest.Wait()
-		fc.reportSizes(true)
 		test(t, fc)
 	})
-}
-
-func (fc *fakeCluster) reportSizes(sized bool) {
-	fc.world.mu.Lock()
-	defer fc.world.mu.Unlock()
-	fc.world.sized = sized
 }
 
 func (fc *fakeCluster) startRebuild() *Run {
@@ -62,47 +55,38 @@ func (fc *fakeCluster) requireRebuilt() {
 	fc.requireServed("n0")
 }
 
-func TestMoveSetIsReportedLikeSingleMoves(t *testing.T) {
-	observe := func(sized bool) (seen map[uint16][]any, ops map[string]int) {
-		afterFailover(t, 16, func(t *testing.T, fc *fakeCluster) {
-			fc.reportSizes(sized)
-			var mu sync.Mutex
-			seen = map[uint16][]any{}
-			fc.cluster.Events().Hear(func(event Event) {
-				mu.Lock()
-				defer mu.Unlock()
-				switch e := event.(type) {
-				case MoveStarted:
-					seen[e.VB] = append(seen[e.VB], e.Old, e.New)
-				case MoveStepped:
-					seen[e.VB] = append(seen[e.VB], e.Step)
-				case ChainChanged:
-					seen[e.VB] = append(seen[e.VB], e.After)
-				case MoveEnded:
-					seen[e.VB] = append(seen[e.VB], e.Err)
+func TestEachMoveOfAWaveIsReportedOnItsOwn(t *testing.T) {
+	afterFailover(t, 128, func(t *testing.T, fc *fakeCluster) {
+		var mu sync.Mutex
+		seen := map[uint16][]string{}
+		fc.cluster.Events().Hear(func(event Event) {
+			mu.Lock()
+			defer mu.Unlock()
+			switch e := event.(type) {
+			case MoveStarted:
+				seen[e.VB] = append(seen[e.VB], "started")
+			case MoveStepped:
+				if e.Step != StepBackfill { // only the first moves have it
+					seen[e.VB] = append(seen[e.VB], string(e.Step))
 				}
-			})
-			journal := fc.journal()
-			report := fc.reportOf(fc.startRebuild())
-			require.NoError(t, report.Err)
-			ops = countByKind(journal())
-			for _, vb := range report.Buckets[0].VBuckets {
-				seen[vb.VB] = append(seen[vb.VB], vb.Outcome, len(vb.Steps))
+			case ChainChanged:
+				seen[e.VB] = append(seen[e.VB], "changed")
+			case MoveEnded:
+				seen[e.VB] = append(seen[e.VB], fmt.Sprint("ended: ", e.Err))
 			}
-			assert.Equal(t, 8, report.Moves)
-			assert.EqualValues(t, 8*100*documentBytes, report.Bytes.Done)
-			assert.Equal(t, map[string]float64{"n1": 1, "n2": 1, "n3": 1}, report.Buckets[0].Nodes)
-			fc.requireRebuilt()
 		})
-		return seen, ops
-	}
-	single, singleOps := observe(false)
-	set, setOps := observe(true)
-	assert.Equal(t, single, set)
-	for _, what := range []string{"estimate", "seqno", "persistence"} {
-		assert.Equal(t, 8, singleOps[what], what)
-		assert.Zero(t, setOps[what], what)
-	}
+		journal := fc.journal()
+		report := fc.reportOf(fc.startRebuild())
+		require.NoError(t, report.Err)
+		assert.Equal(t, 64, report.Moves)
+		assert.EqualValues(t, 64*100*documentBytes, report.Bytes.Done)
+		assert.Less(t, countByKind(journal())["estimate"], 16, "small backfills aren't tracked")
+		require.Len(t, seen, 64)
+		for vb, events := range seen {
+			assert.Equal(t, "started,replica,stream,persist,commit,changed,activate,open,,ended: <nil>", strings.Join(events, ","), vb)
+		}
+		fc.requireRebuilt()
+	})
 }
 
 func TestASetThatIsInterruptedAtAnyPoint(t *testing.T) {
@@ -165,7 +149,7 @@ func TestASetThatIsInterruptedAtAnyPoint(t *testing.T) {
 	}
 }
 
-// heldSet starts a rebuild, and returns the moves of its first set once they wait for an operation.
+// heldSet starts a rebuild, and returns its first moves once they wait for an operation.
 func (fc *fakeCluster) heldSet(what string) (run *Run, moves []MoveStatus, release func()) {
 	reached, release := fc.holdAt(what)
 	run = fc.startRebuild()
@@ -178,7 +162,6 @@ func TestOneMoveOfASetIsAborted(t *testing.T) {
 	for _, what := range []string{"state replica", "open"} {
 		afterFailover(t, 32, func(t *testing.T, fc *fakeCluster) {
 			run, moves, release := fc.heldSet(what)
-			require.Len(t, moves, 16)
 			aborted := moves[3]
 			time.AfterFunc(time.Second, release)
 			require.NoError(t, run.AbortMove(t.Context(), "orders", aborted.VB))
@@ -206,9 +189,13 @@ func TestMoveSetCompletesOnceItsChainsAreStored(t *testing.T) {
 func TestMoveSetReportsStalledCopy(t *testing.T) {
 	afterFailover(t, 32, func(t *testing.T, fc *fakeCluster) {
 		run, moves, release := fc.heldSet("open")
-		fc.world.mu.Lock()
-		fc.world.nodes["n2"].behind = true
-		fc.world.mu.Unlock()
+		fc.world.setGate(func(ctx context.Context, op fakeOp) error {
+			if op.What != "persistence" || op.Node != "n2" {
+				return nil
+			}
+			<-ctx.Done()
+			return context.Cause(ctx)
+		})
 		release()
 		report := fc.reportOf(run)
 		var timeout *StepTimeout
@@ -224,7 +211,7 @@ func TestMoveSetReportsStalledCopy(t *testing.T) {
 func TestStreamEndFailsMoveSet(t *testing.T) {
 	afterFailover(t, 32, func(t *testing.T, fc *fakeCluster) {
 		run, moves, release := fc.heldSet("open")
-		lost := moves[5]
+		lost := moves[3]
 		fc.cluster.ReplicationEvents().Publish(dcp.StreamEnded{
 			Bucket: "orders", Producer: lost.From, Consumer: lost.To, VB: lost.VB,
 		})

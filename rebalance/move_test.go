@@ -64,6 +64,18 @@ func TestShape_replica_replaced(t *testing.T) {
 		asked("state active n0"), asked("close n1"), asked("delete n1"))
 }
 
+func TestAMoveWithoutDurableWritesWaitsForTheDiskOnce(t *testing.T) {
+	inMoveWorld(t, vbmap.Chain{nodeA, nodeB}, func(t *testing.T, w *moveWorld) {
+		w.world.hasDurableWrites.Store(false)
+		done := w.journal()
+		require.NoError(t, w.move(vbmap.Chain{nodeA, nodeC}))
+		assert.Equal(t, []string{
+			"state replica n2", "open n2", "estimate n0", "seqno n0", "persistence n2", "state active n0", "seqno n0",
+			"state active n0", "close n1", "delete n1",
+		}, journalOf(done()))
+	})
+}
+
 // The replica's stream is live already, and durable writes already need both copies.
 func TestShape_replica_takes_over(t *testing.T) {
 	requireMoveStages(t, vbmap.Chain{nodeA, nodeB}, vbmap.Chain{nodeB, nodeA},
@@ -85,7 +97,7 @@ func TestShape_active_becomes_replica(t *testing.T) {
 // The stream of the new replica from the old active is closed before it has another.
 func TestShape_replica_takes_over_and_is_replaced(t *testing.T) {
 	requireMoveStages(t, vbmap.Chain{nodeA, nodeB}, vbmap.Chain{nodeB, nodeC},
-		asked("state replica n1", "state replica n2"), asked("open n2"), asked("estimate n0", "estimate n0"),
+		asked("state replica n2"), asked("open n2"), asked("estimate n0"),
 		asked("seqno n0"), asked("persistence n1", "persistence n2"),
 		asked("state active n0"), asked("seqno n0"), asked("persistence n1", "persistence n2"),
 		asked("takeover n1"), asked("takeover with the consumer pending n1"),
@@ -96,7 +108,6 @@ func TestShape_replica_takes_over_and_is_replaced(t *testing.T) {
 // All streams are already live, so only the topology and the map change.
 func TestShape_replicas_in_another_order(t *testing.T) {
 	requireMoveStages(t, vbmap.Chain{nodeA, nodeB, nodeC}, vbmap.Chain{nodeA, nodeC, nodeB},
-		asked("state replica n1", "state replica n2"), asked("estimate n0", "estimate n0"),
 		asked("seqno n0"), asked("persistence n1", "persistence n2"),
 		asked("state active n0"), asked("seqno n0"), asked("persistence n1", "persistence n2"), asked("state active n0"))
 }

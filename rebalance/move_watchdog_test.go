@@ -4,6 +4,7 @@ import (
 	"context"
 	"slices"
 	"strings"
+	"fmt"
 	"testing"
 	"time"
 
@@ -68,6 +69,10 @@ func (s stalledStep) run(t *testing.T) {
 }
 
 const watchdogLimit = 2 * time.Minute
+
+// batchPatience is how long the result of a command waits for the command that was sent with it, so
+// the next step may begin that much later.
+const batchPatience = 50 * time.Millisecond
 
 // How often a move polls for progress.
 const (
@@ -142,7 +147,7 @@ func TestWatchdog_persistence(t *testing.T) {
 	for nth, step := range []Step{StepPersist, StepBarrier} {
 		stands := stalledStep{
 			hang: "persistence", node: nodeN, nth: nth + 1, limit: watchdogLimit, slack: probePause,
-			want: "step " + string(step) + " of vb 0 made no progress for 2m0s: waited for n3: persistence of seqno 100",
+			want: fmt.Sprintf("step %s of vb 0 made no progress for 2m0s: waited for n3: persistence of seqno %d", step, 99+nth),
 		}
 		t.Run(string(step)+": the disk stands still", stands.run)
 		t.Run(string(step)+": the persisted seqno grows", func(t *testing.T) {
@@ -184,7 +189,7 @@ func TestWatchdog_persistence(t *testing.T) {
 				return mcbp.StatusTemporaryFailure
 			})
 			err := w.move(futureChain)
-			require.ErrorContains(t, err, "step persist of vb 0 made no progress for 2m0s: waited for n3: persistence of seqno 100")
+			require.ErrorContains(t, err, "step persist of vb 0 made no progress for 2m0s: waited for n3: persistence of seqno 99")
 			assert.Equal(t, watchdogLimit, time.Since(began))
 		})
 	})
@@ -225,7 +230,7 @@ func TestWatchdog_state_change(t *testing.T) {
 		want: "step topology of vb 0 made no progress for 2m0s: waited for n0: state active with topology [n0 n1] [n3 n0]",
 	}.run)
 	t.Run("of a stream", stalledStep{
-		hang: "open", node: nodeN, nth: 1, limit: 11 * time.Minute,
+		hang: "open", node: nodeN, nth: 1, limit: 11 * time.Minute, slack: batchPatience,
 		want: "step stream of vb 0 made no progress for 11m0s: waited for n3: stream from n0",
 	}.run)
 }

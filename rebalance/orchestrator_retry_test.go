@@ -221,7 +221,7 @@ func TestTheNextManagerResumesARebalance(t *testing.T) {
 	inResumingCluster(t, 8, func(t *testing.T, fc *fakeCluster) {
 		fc.stuckAt(5)
 		run := fc.start()
-		synctest.Wait()
+		actortest.Elapse(time.Second)
 		doc, err := fc.cluster.buckets.Get(t.Context(), "orders")
 		require.NoError(t, err)
 		target := doc.Target

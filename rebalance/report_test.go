@@ -359,7 +359,7 @@ func TestAnInterruptedRebalanceCountsItsMoves(t *testing.T) {
 			return context.Cause(ctx)
 		})
 		run := fc.start()
-		synctest.Wait()
+		require.NoError(t, after(t.Context(), time.Second))
 		progress := run.now()
 		require.Positive(t, progress.MovesDone)
 		require.Less(t, progress.MovesDone, progress.MovesPlanned)

@@ -23,18 +23,12 @@ type Move struct {
 type Limits struct {
 	// BackfillsPerNode is the most backfills that a node takes part in at a time; 0 means 4.
 	//
-	// If you leave it at 0, the rebalance package allows more in two cases:
-	//
-	//   - If the vbuckets turn out to be nearly empty, it runs up to 32 backfills at a time.
-	//   - If the moves only reorder chains, and so copy no data, it runs up to 6 on each node, or
-	//     more if a node is about to stop.
+	// If you leave it at 0, the rebalance package runs up to 64 backfills at a time if the vbuckets
+	// turn out to be small, or if the moves copy no data.
 	BackfillsPerNode int
 	// MovesPerNode is the most moves in flight that may have the same node as their old or new
 	// active. The default is 64 for a [Schedule] on its own. It is 512 in the rebalance package,
 	// where most moves in flight are only waiting for disks.
-	//
-	// If you leave both this and BackfillsPerNode at 0, the rebalance package rebuilds the replicas
-	// of nearly empty vbuckets in batches of up to 512 per node.
 	MovesPerNode int
 	// MovesPerCompaction is how many moves of actives a node may take part in before it has to be
 	// compacted: see [Schedule.Compactions]. Such compactions are only needed if the nodes have

@@ -20,7 +20,7 @@ import (
 
 var setsAgent = flag.String("sets.agent", "", "the shearpin of another release, for the agents in TestMoveSetKeepsDurableWrites")
 
-// Half of the vbuckets are rebuilt as a set while a client writes. Then another node dies, so that
+// Half of the vbuckets are rebuilt while a client writes. Then another node dies, so that
 // some of the new replicas become active.
 func TestMoveSetKeepsDurableWrites(t *testing.T) {
 	const vbuckets, documents = 64, 512
@@ -54,11 +54,7 @@ func TestMoveSetKeepsDurableWrites(t *testing.T) {
 		}
 	})
 	c.rebuildWithout("n3", "orders")
-	moves := c.lastReport().Buckets[0].VBuckets
-	require.Len(t, moves, vbuckets/2)
-	for _, move := range moves {
-		assert.False(t, move.Started.After(moves[0].Steps[0].Started), "vb %d isn't part of the set", move.VB)
-	}
+	require.Len(t, c.lastReport().Buckets[0].VBuckets, vbuckets/2)
 	stop()
 	writer.Wait()
 	require.NotEmpty(t, acknowledged)

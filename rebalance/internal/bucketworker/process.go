@@ -20,7 +20,9 @@ type process struct {
 
 	machine machine
 	lastID  int
-	callers map[int]actors.From
+	// callers has, for each command that is queued or running, the function that takes its answer.
+	callers map[int]func(*actors.Context, workercmd.Answer)
+	batches map[int]*batch
 	// fence keeps the commands of an outdated manager from reaching the node. It is cancelled when
 	// the manager goes away, or when a higher epoch begins. See [worker.run] for the effect on a
 	// running command.
@@ -35,7 +37,7 @@ type (
 		answer workercmd.Answer
 	}
 	readEnded struct {
-		from   actors.From
+		id     int
 		answer workercmd.Answer
 	}
 	replicationsSettled struct {
@@ -57,7 +59,7 @@ type (
 
 func newProcess(o Options, bucket, node string, r Replications) *process {
 	return &process{
-		callers: map[int]actors.From{},
+		callers: map[int]func(*actors.Context, workercmd.Answer){}, batches: map[int]*batch{},
 		Options: o, bucket: bucket, node: node, replications: r, log: o.Log.With("part", "agent", "bucket", bucket, "node", node),
 	}
 }
@@ -115,40 +117,45 @@ func (p *process) HandleCall(c *actors.Context, from actors.From, msg any) error
 		from.Reply(p.idle.idleSince(c.Clock().Now()))
 	case lastPoll:
 		from.Reply(p.lastPoll.Load())
-	case workercmd.Ahead:
-		// An Ahead also carries the caller's next command, so that a remote agent can start it
-		// early and save a round trip. This worker runs in the same program as its caller, so there
-		// is nothing to save. It ignores the next command.
-		return p.HandleCall(c, from, m.Command)
-	case workercmd.Prepare:
-		p.perform(c, p.machine.prepare(p.remember(from), m.Epoch))
-	case workercmd.Change:
-		p.perform(c, p.machine.submit(p.remember(from), m))
+	case workercmd.Batch:
+		p.handleBatch(c, from, m)
 	case workercmd.Command:
-		c.Go(func(ctx context.Context) any {
-			stack.Grow()
-			value, err := p.read(ctx, m)
-			return readEnded{from, workercmd.Answer{Value: value, Err: err}}
-		})
+		p.start(c, m, func(_ *actors.Context, answer workercmd.Answer) { from.Reply(answer) })
 	default:
 		return p.Base.HandleCall(c, from, msg)
 	}
 	return nil
 }
 
-func (p *process) remember(from actors.From) int {
+// start starts or queues a command. The function reply is called once, in the mailbox loop.
+func (p *process) start(c *actors.Context, command workercmd.Command, reply func(*actors.Context, workercmd.Answer)) {
 	p.lastID++
-	p.callers[p.lastID] = from
-	return p.lastID
+	id := p.lastID
+	p.callers[id] = reply
+	switch m := command.(type) {
+	case workercmd.Prepare:
+		p.perform(c, p.machine.prepare(id, m.Epoch))
+	case workercmd.Change:
+		p.perform(c, p.machine.submit(id, m))
+	default:
+		c.Go(func(ctx context.Context) any {
+			stack.Grow()
+			value, err := p.read(ctx, m)
+			return readEnded{id, workercmd.Answer{Value: value, Err: err}}
+		})
+	}
 }
 
 func (p *process) HandleInfo(c *actors.Context, msg any) error {
 	switch m := msg.(type) {
 	case commandEnded:
-		p.answer(m.id, m.answer)
+		p.answer(c, m.id, m.answer)
 		p.perform(c, p.machine.handleCommandEnd(m.id))
 	case readEnded:
-		m.from.Reply(m.answer)
+		p.answer(c, m.id, m.answer)
+	case patienceOver:
+		m.batch.isDue = len(m.batch.results) > 0
+		p.deliver(m.batch)
 	case replicationsSettled:
 		p.perform(c, p.machine.handleReplicationsSettled(m.epoch, m.err))
 	case graceOver:
@@ -159,9 +166,10 @@ func (p *process) HandleInfo(c *actors.Context, msg any) error {
 	return nil
 }
 
-func (p *process) answer(id int, answer workercmd.Answer) {
-	p.callers[id].Reply(answer)
+func (p *process) answer(c *actors.Context, id int, answer workercmd.Answer) {
+	reply := p.callers[id]
 	delete(p.callers, id)
+	reply(c, answer)
 }
 
 func (p *process) perform(c *actors.Context, effects []effect) {
@@ -175,9 +183,10 @@ func (p *process) perform(c *actors.Context, effects []effect) {
 				return commandEnded{e.ID, workercmd.Answer{Value: value, Err: err}}
 			})
 		case answerCaller:
-			p.answer(e.ID, workercmd.Answer{Err: e.Err})
+			p.answer(c, e.ID, workercmd.Answer{Err: e.Err})
 		case settleReplications:
 			p.newFence(c, dcp.ErrSuperseded)
+			p.forgetBatches(e.Epoch)
 			p.log.Debug("agent_preparing", "epoch", e.Epoch)
 			c.Go(func(ctx context.Context) any {
 				defer p.idle.noteCommand()() // so that repairs and failovers always begin with a full reading

@@ -1,5 +1,5 @@
-// Package compaction makes KV nodes compact their vbucket files, except while a vbucket moves.
-// Engines append every change, and most never compact on their own.
+// Package compaction makes KV nodes compact their vbucket files, except where that would slow a
+// move down. Engines append every change, and most never compact on their own.
 package compaction
 
 import (
@@ -10,7 +10,6 @@ import (
 	"log/slog"
 	"maps"
 	"strings"
-	"sync"
 	"time"
 
 	"github.com/shearpin/shearpin/actors"
@@ -224,6 +223,10 @@ func (p *process) perform(c *actors.Context, effects []effect) {
 	for _, effect := range effects {
 		switch e := effect.(type) {
 		case compactFile:
+			if p.holds.has(held{node: e.Node}) && p.machine.canWait(e.bucketOnNode) { // until the next check
+				c.Send(c.Self(), ended{file: e, skipped: true})
+				continue
+			}
 			purges := p.purges
 			c.Go(func(ctx context.Context) any { return p.compact(ctx, e, purges) })
 		case noRoom:
@@ -297,7 +300,7 @@ func (p *process) compact(ctx context.Context, f compactFile, purges purges) end
 		return e
 	}
 	doc, err := p.Buckets.Get(ctx, f.Bucket)
-	if err != nil || p.holds.has(f.Bucket, f.VB) {
+	if err != nil || p.holds.has(held{bucket: f.Bucket, vb: f.VB}) {
 		e.skipped, e.err = true, err
 		return e
 	}
@@ -313,46 +316,8 @@ func (p *process) compact(ctx context.Context, f compactFile, purges purges) end
 		e.before, e.after = result.Before, result.After
 		return err
 	})
-	if errors.Is(e.err, mcbp.StatusNotMyVBucket) || (e.err != nil && p.holds.has(f.Bucket, f.VB)) { // a move has deleted the copy
+	if errors.Is(e.err, mcbp.StatusNotMyVBucket) || (e.err != nil && p.holds.has(held{bucket: f.Bucket, vb: f.VB})) { // a move has deleted the copy
 		e.skipped, e.err = true, nil
 	}
 	return e
-}
-
-// holds counts the running moves of each vbucket. The zero value has none.
-type holds struct {
-	mu    sync.Mutex
-	moves map[vbucket]int
-}
-
-type vbucket struct {
-	bucket string
-	vb     uint16
-}
-
-// Hold prevents compactions of a vbucket from starting until ctx ends. They would compete with the
-// vbucket's move for the disk, and rewrite a file that may be about to be deleted. A compaction
-// that has already started continues, because engines allow one during a move.
-func (c *Compactor) Hold(ctx context.Context, bucket string, vb uint16) {
-	at := vbucket{bucket, vb}
-	c.holds.add(at, 1)
-	context.AfterFunc(ctx, func() { c.holds.add(at, -1) })
-}
-
-func (h *holds) add(at vbucket, moves int) {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	if h.moves == nil {
-		h.moves = map[vbucket]int{}
-	}
-	h.moves[at] += moves
-	if h.moves[at] == 0 {
-		delete(h.moves, at)
-	}
-}
-
-func (h *holds) has(bucket string, vb uint16) bool {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	return h.moves[vbucket{bucket, vb}] > 0
 }

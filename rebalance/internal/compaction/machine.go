@@ -31,6 +31,9 @@ type wave struct {
 	waiting []uint16
 	running map[uint16]bool
 	files   map[uint16]kv.FileSize
+	// unused is the unused space in all the files, and largest the most room that the compaction of
+	// one of them needs.
+	unused, largest uint64
 	// failures counts the files that could not be compacted.
 	failures int
 	// ticket is this batch's place in the queue for a free compaction slot, where the lowest number
@@ -80,6 +83,23 @@ func isFragmented(f kv.FileSize, threshold int) bool {
 // clients keep writing meanwhile.
 func roomFor(f kv.FileSize) uint64 { return 2 * f.Data }
 
+// spareRoom is how many times a node's free disk space must exceed the unused space in its files
+// for their compaction to be put off. The unused space includes what the files have grown by since
+// the last check, so the disk won't fill before the next.
+const spareRoom = 4
+
+// canWait reports whether a bucket on a node is known to have enough disk space to go without
+// compactions until the next check.
+func (m *machine) canWait(at bucketOnNode) bool {
+	var unused, largest uint64
+	for other, wave := range m.waves {
+		if other.Node == at.Node {
+			unused, largest = unused+wave.unused, max(largest, wave.largest)
+		}
+	}
+	return m.free[at] > spareRoom*unused+largest
+}
+
 // isIdle reports whether the given bucket has no compactions running or waiting on the given node.
 func (m *machine) isIdle(at bucketOnNode) bool { return m.waves[at] == nil }
 
@@ -93,6 +113,7 @@ func (m *machine) handleFilesListed(at bucketOnNode, files map[uint16]kv.FileSiz
 	}
 	wave := &wave{running: map[uint16]bool{}, files: files, ticket: m.nextTicket()}
 	for vb, size := range files {
+		wave.unused, wave.largest = wave.unused+size.File-min(size.Data, size.File), max(wave.largest, roomFor(size))
 		if isFragmented(size, cmp.Or(threshold, m.threshold)) || slices.Contains(also, vb) {
 			wave.waiting = append(wave.waiting, vb)
 		}

@@ -107,3 +107,15 @@ func TestSmallFilesDoNotKeepALargeOneWaitingForRoom(t *testing.T) {
 	assert.Empty(t, m.handleCompactionEnd(compactFile{small, 0}, false))
 	assert.Equal(t, compactionOf("b", "n0", 0), m.handleCompactionEnd(compactFile{small, 1}, false))
 }
+
+func TestCompactionsOnlyWaitOnANodeWithRoomToSpare(t *testing.T) {
+	at, other := bucketOnNode{"orders", "n0"}, bucketOnNode{"users", "n0"}
+	files := map[uint16]kv.FileSize{0: {File: 100 << 20, Data: 10 << 20}}
+	m := newMachine(30, 1)
+	m.handleFilesListed(at, files, 0)
+	assert.False(t, m.canWait(at), "the free space is unknown")
+	m.free = map[bucketOnNode]uint64{at: 500 << 20}
+	assert.True(t, m.canWait(at))
+	m.handleFilesListed(other, files, 0)
+	assert.False(t, m.canWait(at), "the other bucket's files grow too")
+}

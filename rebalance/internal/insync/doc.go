@@ -98,7 +98,14 @@
 // From then on, every write has a majority in both chains, so the map may name either chain.
 // [Tracker.Moved] records that the map names the new one. An aborted move never changes the map.
 //
-// Two kinds of move wait only once for their new copies, and don't change the topology first:
+// The move has already waited once before it changes the topology. That wait is enough if the
+// active reports the same durable seqnos after the change as before the wait: it has then
+// acknowledged no durable write in between, and a write that is still pending needs both chains.
+// Plain writes don't move those seqnos. So the first report only counts for 10 s, and a move that
+// takes longer waits for the seqno of a newer one. When a move drops a copy, or a failover follows,
+// the new copies thus have all plain writes on disk that are 10 s older than the new topology.
+//
+// Two kinds of move don't change the topology first, and so need no second report:
 //
 //   - A move that keeps the active, if the old chain has no majority. Such a chain acknowledges no
 //     durable write during the move.

@@ -33,20 +33,39 @@ type diskWait struct {
 	received []string
 }
 
-// seqnoToPersist returns the seqno that the move's copies must persist before the move continues.
-// Normally that is the old active's current high seqno.
+// seqnoToPersist returns the seqno that the move's copies must persist before the move continues,
+// given the old active's position. That is its high seqno if it has had a durable write since an
+// earlier reading: the write only needed a majority of the old chain, so the new chain may lack it.
 //
-// After [Mover.ShareWait], a move that only reorders a chain may use the high seqno that was passed
-// to that call. The disks can then persist the writes for all such moves at once.
-func (p Plan) seqnoToPersist(now workercmd.Seqnos) uint64 {
-	was := p.earlier
-	// If there has been a durable write since [Mover.ShareWait], wait for the current seqno after
-	// all. The write only needed a majority of the old chain, so the new chain may lack it.
-	unchanged := now.Durable == workercmd.DurablePosition{UUID: was.UUID, Prepared: was.HighPrepared, Completed: was.Completed}
-	if p.isSwap() && was.State == mcbp.VBucketActive && was.UUID != 0 && unchanged {
-		return min(was.HighSeqno, now.High)
+// Otherwise the high seqno of that earlier reading is enough, which the disks have probably reached
+// already. There are two such readings:
+//
+//   - The barrier has the one from the step "persist". It is renewed every 10 s, so that no copy
+//     is dropped or failed over while it alone has an older plain write on its disk.
+//   - After [Mover.ShareWait], a move that only reorders a chain has the one that was passed to that
+//     call. The disks can then persist the writes for all such moves at once.
+func (m *Machine) seqnoToPersist(now workercmd.Seqnos) uint64 {
+	readings := []workercmd.Seqnos{m.recent}
+	if was := m.plan.earlier; m.plan.isSwap() && was.State == mcbp.VBucketActive {
+		durable := workercmd.DurablePosition{UUID: was.UUID, Prepared: was.HighPrepared, Completed: was.Completed}
+		readings = append(readings, workercmd.Seqnos{High: was.HighSeqno, Durable: durable})
 	}
-	return now.High
+	seqno := now.High
+	for _, was := range readings {
+		if was.Durable == now.Durable && now.Durable.UUID != 0 {
+			// An engine doesn't read its seqnos at one instant, so the durable ones may be later.
+			seqno = min(seqno, max(was.High, was.Durable.Prepared, was.Durable.Completed))
+		}
+	}
+	return seqno
+}
+
+// ageRecent is called for each probe, and lets the barrier's earlier reading expire at every second
+// one.
+func (m *Machine) ageRecent() {
+	if m.probes++; m.probes%2 == 0 {
+		m.recent = workercmd.Seqnos{}
+	}
 }
 
 // ShareWait speeds up moving the actives off a node that is about to stop. Normally each move waits
@@ -66,7 +85,7 @@ func (m *Mover) ShareWait(earlier map[string]workercmd.Copies, flushing []string
 // That shorter wait wouldn't reveal a stalled disk. So earlierOf returns the zero value unless all
 // the move's disks are known to make progress.
 func (m *Mover) earlierOf(p Plan) (was workercmd.Copy) {
-	if len(exclude(p.persisting(), m.flushing...)) == 0 {
+	if len(exclude(p.Persisting(), m.flushing...)) == 0 {
 		was = m.earlier[p.From].Copies[p.VB]
 	}
 	return was
@@ -91,15 +110,19 @@ func Flushing(before, after map[string]workercmd.Copies) (flushing, stalled []st
 	return flushing, stalled
 }
 
-// awaitPersisted asks the copies to persist seqno.
-func (m *Machine) awaitPersisted(seqno uint64) (effects []Effect) {
-	for _, node := range m.plan.persisting() {
+// awaitPersisted begins the wait of the step "persist" or "barrier", given the old active's seqnos.
+// It returns nil if the barrier has nothing to wait for that the copies don't have on disk yet.
+func (m *Machine) awaitPersisted(now workercmd.Seqnos) (effects []Effect) {
+	seqno, isBarrier := m.seqnoToPersist(now), m.step() == cluster.StepBarrier
+	if isBarrier && m.awaited != nil && seqno <= *m.awaited && now.Durable.UUID != 0 && now.Durable.UUID == m.recent.Durable.UUID {
+		return nil
+	}
+	m.recent, m.awaited = now, &seqno
+	for _, node := range m.plan.Persisting() {
 		effects = append(effects, m.ask(node, workercmd.AwaitPersisted{VB: m.plan.VB, Seqno: seqno}))
 	}
-	if m.inSet {
-		// Skip the timer that detects a wait for the disks. Its purpose is to let other moves start
-		// in the meantime, but the moves of a [Set] all wait together anyway.
-		return effects
+	if hasBackfill := len(m.plan.NewCopies()) > 0; isBarrier || (!hasBackfill && !m.leavesDisksToBarrier()) {
+		return append(effects, AwaitsDisk{})
 	}
 	m.waits.disk = diskWait{seqno: seqno, interval: firstDiskCheck}
 	return append(effects, m.timer(DiskCheck, "", firstDiskCheck))
@@ -118,7 +141,7 @@ func (m *Machine) checkDisks() []Effect {
 	if len(m.waits.probes) > 0 {
 		return effects
 	}
-	return append(effects, m.probe()...)
+	return append(effects, m.probe(exclude(m.waits.nodes(), d.received...))...)
 }
 
 // noteReceived handles a node's answer to a query for its seqnos, while the move waits for a seqno
@@ -135,8 +158,9 @@ func (m *Machine) noteReceived(node string, has workercmd.Seqnos) []Effect {
 	if len(exclude(m.waits.nodes(), d.received...)) > 0 {
 		return nil
 	}
-	d.interval, m.mustQueue = 0, true
+	d.interval = 0
 	if m.leavesDisksToBarrier() {
+		m.awaited = nil
 		return append([]Effect{AwaitsDisk{}}, m.advance()...)
 	}
 	return []Effect{AwaitsDisk{}}

@@ -8,41 +8,42 @@
 // while clients keep using the old active. This part of a move is its backfill, and ends when the
 // new copies have their data on disk.
 //
-// Most moves then add the new chain to the active's topology, and wait once more, until the new
-// copies have persisted all writes from before that change. This second wait is the barrier.
+// Most moves then add the new chain to the active's topology, and make sure that the new copies
+// have persisted the durable writes from before that change. This step is the barrier. If the
+// vbucket has had no durable write since the first wait began, the barrier needn't wait again: see
+// disk.go.
 //
 // Finally the move makes its switch, which consists of the takeover, if the active moves, and the
 // later steps that put the new chain into use. Once its switch has begun, a move is no longer
 // stopped or aborted.
 //
-// # When a move starts
+// # Many moves
 //
-// A [Mover] decides when each of a bucket's moves starts. Running many moves at once makes a
-// rebalance faster, but backfills load the disks and the network, and clients have to wait during
-// each takeover. This section has all the rules that balance these costs. The constants are in the
-// files that it names.
+// Unless its vbucket is large, a move mostly costs messages: to the nodes, to the store, and with
+// the new map to the clients. Moves that are in step share these costs, because a [Set] combines
+// their requests. So a [Mover] starts moves in waves, and lets them switch in groups.
+//
+// But backfills load the disks and the network, and clients have to wait during each takeover. The
+// next sections have all the rules that balance these costs. Each limit only counts the steps that
+// it protects against. The constants are in the files that the sections name.
+//
+// # Starts
 //
 // Package schedule chooses which move comes next, and applies two basic limits to each node: one on
 // its backfills, and one on the moves of its actives. The mover goes beyond the defaults of these
 // limits where that is cheap. It never exceeds a limit that the user has set.
 //
-// Whenever something changes, the mover goes through these rules in order:
+// Whenever something changes, the mover goes through these rules in order: see mover_starts.go.
 //
-//  1. If the moves are being stopped, nothing starts.
-//  2. If all of the bucket's moves are swaps, and the user hasn't limited the backfills, they start
-//     in batches. The section "Swaps" below then replaces the remaining rules.
-//  3. The moves that are ready for their switch go first: see "Parked moves" below.
-//  4. No new move starts while the rebalance is paused, while too many moves are parked, or while
-//     the queue of ready moves is full.
-//  5. Neither a ready move nor a new one starts while too many moves are past their backfill, and
-//     not parked. This bounds the number of vbuckets that clients can't find if the store stops
-//     answering in the middle of their switches.
-//  6. No new move starts while a set is running. If no move is in flight, the next set starts, if
-//     there is one: see "Sets" below.
-//  7. Otherwise single moves start, as far as the schedule allows. If the traffic is throttled, a
-//     move that builds a copy must also wait until the throttle has room for it: see throttle.go.
-//     If it isn't throttled, and the vbuckets turn out to be nearly empty, more backfills may run
-//     than the default limit allows: see small.go.
+//  1. No move starts while the moves are paused, or are being stopped.
+//  2. No move starts while too many are parked, while a whole wave more is ready than waits for
+//     disks, or while the new copies of unfinished moves take too much disk space.
+//  3. If the user hasn't limited the backfills, and enough vbuckets fit into the limit on
+//     unpersisted data, that many moves start as a wave. The next wave begins once half of them
+//     are parked. The mover learns the size of a vbucket from the first backfills: see size.go.
+//  4. Otherwise moves start one by one, as far as the schedule allows.
+//  5. If the traffic is throttled, each move also waits until the throttle has room for it: see
+//     throttle.go.
 //
 // # Parked moves
 //
@@ -52,39 +53,18 @@
 //
 // So if a move's copies have received their data, but haven't persisted it yet, the move reports
 // [AwaitsDisk], and the mover parks it. A parked move stays in flight, but no longer counts against
-// the limits on backfills and on switches, so that other moves can start. A move is not parked if
-// the user has limited the backfills, or if the new copies of the parked moves would take too much
-// memory or disk space.
+// the limit on backfills, so that other moves can start. A move is not parked if the user has
+// limited the backfills, or if the parked moves would have too much unpersisted data. disk.go has
+// the move's side of this, and mover_parked.go the mover's.
 //
-// Many parked moves can get through their wait at once, and their takeovers would slow each other
-// down. So each of them reports [Ready], and joins a queue for its switch. The mover lets them
-// continue oldest first, and only a few for each node. Since no new move starts while that queue is
-// full, the mover only has as many moves in flight as it needs to keep the switches going.
+// # Switches
 //
-// A move whose disks answer promptly is never parked, and doesn't queue. disk.go has the move's
-// side of this, and mover_parked.go the mover's.
+// After its last wait for the disks, every move reports [Ready], and joins a queue. The mover lets
+// the oldest continue as a group, whose chains are then stored and published together: see
+// mover_switches.go. A group briefly waits to fill up, and for the previous group's commit.
 //
-// # Swaps
-//
-// A swap is a move that only reorders a chain, as in a graceful failover or a handover. It copies
-// no data, so the default limit on backfills would serve no purpose. What a swap costs is waking
-// processes, storing the map, and publishing the map. Swaps that start together stay in step, and
-// share all of these costs.
-//
-// That is why the mover starts swaps in batches. The next batch begins once all but a few swaps
-// have ended or are parked. It consists of new swaps if rule 4 allows that and the schedule has
-// any, and otherwise of swaps that are ready for their switch.
-//
-// A batch normally has a fixed size for each node. A handover has a deadline, so its batches are as
-// large as the nodes can finish in a fixed time: see [Mover.Hurry] and swap.go.
-//
-// # Sets
-//
-// Rebuilding the replicas of a nearly empty vbucket costs little more than its messages. So a [Set]
-// runs many such moves with combined commands. A move qualifies if its vbucket is small, and it
-// only adds replicas to a chain that has no majority, as after a failover.
-//
-// The mover runs its sets first, one at a time, and then the single moves. It uses no sets if the
-// user has limited the moves or the backfills, if the throttle is too tight, while a vbucket has no
-// active, or once the sizes in its plans are too old. See mover_sets.go.
+// Clients can't find a vbucket from its takeover until its commit. So a group has only a few
+// takeovers, which bounds both their pauses and the damage if the store stops answering. Moves that
+// keep their active pause no client, and many of them join each group. A handover has a deadline,
+// so its groups have as many takeovers as the nodes can finish in a fixed time: see [Mover.Hurry].
 package move

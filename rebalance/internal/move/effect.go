@@ -20,8 +20,8 @@ type (
 		ID      int
 		Node    string
 		Command workercmd.Command
-		// Next is the command that will follow if Command succeeds, or nil if unknown. Announcing
-		// it saves a round trip: see [workercmd.Ahead].
+		// Next is the command that will follow if Command succeeds, or nil if unknown. The [Set]
+		// sends it along, which saves a round trip. The move still asks for it, to get its result.
 		Next workercmd.Command
 	}
 	// Commit puts the new chains into the map, provided that the map still has the old chains. Its
@@ -30,10 +30,8 @@ type (
 		ID    int
 		Plans []Plan
 	}
-	// OfMove wraps an effect of one move in a [Set], such as that move's [Finished]. The Set's own
-	// Finished is empty.
-	//
-	// An [Ask] or a [Commit] is never wrapped, because the Set combines those of all its moves.
+	// OfMove wraps an effect of one move in a [Set]. An [Ask] or a [Commit] is never wrapped,
+	// because the Set combines those of all its moves.
 	OfMove struct {
 		VB     uint16
 		Effect Effect
@@ -53,9 +51,8 @@ type (
 	// AwaitsDisk reports that the move is only waiting for disks: its copies have received all the
 	// changes that they must persist, but haven't written them yet.
 	AwaitsDisk struct{}
-	// Ready reports that a move that has reported [AwaitsDisk] has finished its last wait for the
-	// disks. The move pauses until the caller calls [Machine.Proceed], because many takeovers at
-	// once would slow each other down.
+	// Ready reports that a move has finished its last wait for the disks. The move pauses until the
+	// caller calls [Machine.Proceed], so that moves switch in small groups.
 	Ready struct{}
 	// SetTimer starts a timer, whose expiry is reported to [Machine.Fired]. It replaces any timer
 	// with the same kind and node.

@@ -9,6 +9,7 @@ import (
 
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
@@ -52,7 +53,7 @@ func (m *Machine) commands() (asks []Effect) {
 			return []Effect{m.askOnly(m.plan.From, workercmd.ReadSeqno{VB: m.plan.VB})}
 		}
 	case cluster.StepBackfill:
-		for _, node := range m.plan.Build {
+		for _, node := range m.plan.backfilling() {
 			m.waits.backfills = append(m.waits.backfills, &backfill{producer: m.plan.From, consumer: node})
 			asks = append(asks, m.askBackfill(node))
 		}
@@ -83,11 +84,11 @@ func (m *Machine) requests(step cluster.Step) (all []request) {
 	}
 	switch step {
 	case cluster.StepReplica:
-		return each(p.Build, replica)
+		return each(p.NewCopies(), replica) // the repair before the moves has made the others replicas
 	case cluster.StepStream:
 		return each(p.Build, workercmd.SetStream{Token: m.token, VB: vb, Producer: p.From})
 	case cluster.StepPersist, cluster.StepBarrier:
-		if len(p.persisting()) > 0 {
+		if len(p.Persisting()) > 0 {
 			return each(vbmap.Chain{p.From}, workercmd.ReadSeqno{VB: vb})
 		}
 	case cluster.StepVerify:
@@ -131,7 +132,7 @@ func (m *Machine) requests(step cluster.Step) (all []request) {
 }
 
 // ahead lists the steps that a node may start early, which saves round trips: see
-// [workercmd.Ahead]. Once a node has done its own part of the step in the key, it may start the
+// [Ask].Next. Once a node has done its own part of the step in the key, it may start the
 // steps in the value, without waiting for the other nodes.
 var ahead = map[cluster.Step][]cluster.Step{
 	cluster.StepReplica:  {cluster.StepStream},
@@ -181,12 +182,17 @@ type Machine struct {
 	// leftovers are copies that could not be deleted.
 	leftovers []Failure
 
-	// inSet is true if the move is part of a [Set].
+	// These fields let the barrier wait for less: see [Machine.seqnoToPersist].
 	//
-	// mustQueue is set once the move has reported that it is only waiting for disks ([AwaitsDisk]).
-	// It must then wait for [Machine.Proceed] before it puts its new chain into use. Otherwise many
-	// moves that share a slow disk would all do that at once.
-	inSet, mustQueue bool
+	//   - recent is an answer of the old active in the step "persist". It is zero once that answer
+	//     is too old, until a probe brings a new one. probes counts the probes, which measure its age.
+	//   - awaited is the seqno that the step has waited for, or nil if it has left that to the
+	//     barrier.
+	recent  workercmd.Seqnos
+	probes  int
+	awaited *uint64
+	// mustQueue is true from the step "persist" until [Machine.Proceed] is called.
+	mustQueue bool
 	// stopping means that the move was asked to stop during its switch.
 	stopping bool
 	// aborted is set once the move has begun to abort. Its list of steps is then replaced with the
@@ -218,7 +224,7 @@ func (m *Machine) advance() (effects []Effect) {
 	for {
 		if m.step() == cluster.StepPersist && !m.waits.queued {
 			effects = append(effects, BackfillDone{})
-			m.mustQueue = m.mustQueue || m.plan.ChecksSource
+			m.mustQueue = true
 		}
 		if m.mustQueue && !m.aborted && m.hasPassedDisks() {
 			m.waits = newWaits(m.step())
@@ -344,7 +350,7 @@ func (m *Machine) handleSuccess(r request, value any) (more []Effect, progressed
 	case workercmd.ReadSeqno:
 		var answer workercmd.Seqnos
 		if answer, understood = value.(workercmd.Seqnos); understood {
-			more = m.awaitPersisted(m.plan.seqnoToPersist(answer))
+			more = m.awaitPersisted(answer)
 		}
 	case workercmd.AwaitPersisted:
 		var answer workercmd.Persisted
@@ -394,13 +400,20 @@ const suspended = 5 * time.Second
 
 // Fired handles an expired timer. late is how long after its deadline it fired.
 func (m *Machine) Fired(t Timer, late time.Duration) []Effect {
+	if t.Kind == Probe {
+		m.ageRecent()
+	}
 	switch {
 	case m.over || t.Step != m.step():
 		return nil
 	case m.waits.queued: // the moves ahead of it in the queue have their own watchdogs
 		return nil
 	case t.Kind == Probe:
-		return append([]Effect{m.timer(Probe, "", probePause)}, m.probe()...)
+		nodes := m.waits.nodes()
+		if t.Step == cluster.StepPersist && !m.hasPassedDisks() && m.recent == (workercmd.Seqnos{}) {
+			nodes = lists.Union(nodes, []string{m.plan.From})
+		}
+		return append([]Effect{m.timer(Probe, "", probePause)}, m.probe(nodes)...)
 	case t.Kind == DiskCheck:
 		return m.checkDisks()
 	case t.Kind == Repeat:
@@ -415,9 +428,9 @@ func (m *Machine) Fired(t Timer, late time.Duration) []Effect {
 	return m.handleStall()
 }
 
-// probe queries the progress of all nodes that the step is waiting for.
-func (m *Machine) probe() (effects []Effect) {
-	for _, node := range m.waits.nodes() {
+// probe asks some nodes for their seqnos.
+func (m *Machine) probe(nodes []string) (effects []Effect) {
+	for _, node := range nodes {
 		m.lastID++
 		m.waits.probes[m.lastID] = node
 		effects = append(effects, Ask{ID: m.lastID, Node: node, Command: workercmd.ReadSeqno{VB: m.plan.VB}})
@@ -429,6 +442,12 @@ func (m *Machine) handleProbeAnswer(node string, value any, err error) []Effect 
 	has, ok := value.(workercmd.Seqnos)
 	if !ok || err != nil {
 		return nil
+	}
+	if node == m.plan.From && m.step() == cluster.StepPersist && m.recent == (workercmd.Seqnos{}) {
+		m.recent = has
+	}
+	if node == m.plan.From && !slices.Contains(m.waits.nodes(), node) {
+		return nil // what its clients write is no progress of the move
 	}
 	var effects []Effect
 	if m.waits.hasAdvanced(node, has) {
@@ -517,8 +536,8 @@ func (m *Machine) Abort() ([]Effect, bool) {
 	}
 	m.aborted, m.abortedAt = true, m.step()
 	m.steps, m.at = steps, -1
-	// There is no need to wait for the move's outstanding commands. A worker runs the changes to a
-	// vbucket in order, so those changes complete before the ones that undo them.
+	// There is no need to wait for the move's outstanding commands. The [Set] keeps the changes to a
+	// copy in order, so those changes complete before the ones that undo them.
 	return m.advance(), true
 }
 

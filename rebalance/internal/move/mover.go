@@ -1,6 +1,7 @@
 package move
 
 import (
+	"cmp"
 	"maps"
 	"slices"
 	"time"
@@ -10,7 +11,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/schedule"
 )
 
-// Mover decides which moves of a bucket run together: see "When a move starts" in the package
+// Mover decides when the moves of a bucket start and switch: see "Many moves" in the package
 // documentation.
 //
 // The first failure ends all moves, and is reported as the cause. The mover doesn't wait for their
@@ -22,11 +23,11 @@ type Mover struct {
 	// plans has the moves that haven't ended. inFlight has those of them that have started.
 	plans    map[uint16]Plan
 	inFlight map[uint16]Plan
-	// mostAfterBackfill limits how many moves may be past their backfill at once, not counting
-	// those that [Mover.AwaitsDisk] has set aside. This bounds the damage if the store fails: a
-	// vbucket is unavailable from its takeover until the map has been updated.
-	mostAfterBackfill int
-	parked            parking
+	// mostTakeovers limits how many vbuckets may be between their takeover and their commit. This
+	// bounds the damage if the store fails: clients can't find those vbuckets.
+	mostTakeovers int
+	parked        parking
+	switches      switches
 
 	paused bool
 	// stopping is the cause that was passed to [Mover.Stop], or nil before that call. Once it is
@@ -39,38 +40,31 @@ type Mover struct {
 	// aborting lists, by vbucket, the callers that are waiting for a move to abort.
 	aborting map[uint16][]int
 
-	// bytes is the throttle, which delays backfills while there is too much traffic. backfills is
-	// the set of moves with a running backfill. checking means that a [CheckLater] is pending.
-	bytes     byteLimit
-	backfills map[uint16]bool
-	checking  bool
-	// sizes estimates whether the vbuckets are nearly empty. If they are, the limit on concurrent
-	// backfills rises to mostSmall. Whatever their size, [Mover.nextMoves] also passes mostSmall to
-	// [Mover.proceed] as the limit per node.
-	sizes     sizeSample
-	mostSmall int
-	// onlySwaps is true if all moves merely reorder their chains, and none creates or deletes a
-	// copy.
-	onlySwaps bool
-	// starts sets how many new moves [Mover.nextSwaps] begins at once, and switches sets how many
-	// it resumes after they have reported [Ready]. Both fields are nil until [Mover.Hurry] is
-	// called.
-	starts, switches *urgentBatch
+	// bytes is the throttle, which delays backfills while there is too much traffic.
+	bytes byteLimit
+	// Of the moves that create copies, backfills has those whose backfill is running, and built
+	// those that are past it.
+	backfills, built map[uint16]bool
+	sizes            sizeSample
+	// copiesNothing is true if no move creates a copy, and hasTakeovers if some active moves.
+	copiesNothing, hasTakeovers bool
 	// These fields hold the arguments of [Mover.ShareWait], which let moves wait for fewer writes
 	// to be persisted.
 	earlier  map[string]workercmd.Copies
 	flushing []string
 
-	// inSet means that the moves in flight, if any, run together as one [Set].
-	inSet bool
-	// These fields hold the mover's start time and the current time. The mover has no clock, so
-	// [Mover.Carried] supplies both.
-	began, now time.Time
+	// now is the current time. The mover has no clock, so [Mover.Carried] supplies it. checkAt is
+	// when the next [CheckLater] is due, or zero.
+	now, checkAt time.Time
 }
 
 // NewMover returns a Mover for plans, which must contain one plan per moving vbucket.
 func NewMover(plans []Plan, limits schedule.Limits) *Mover {
-	m := &Mover{plans: map[uint16]Plan{}, inFlight: map[uint16]Plan{}, aborting: map[uint16][]int{}, backfills: map[uint16]bool{}}
+	m := &Mover{
+		plans: map[uint16]Plan{}, inFlight: map[uint16]Plan{}, aborting: map[uint16][]int{},
+		backfills: map[uint16]bool{}, built: map[uint16]bool{},
+		switches: switches{switching: map[uint16]bool{}, finishing: map[uint16]bool{}},
+	}
 	moves, nodes := make([]schedule.Move, len(plans)), []string(nil)
 	for i, p := range plans {
 		m.plans[p.VB] = p
@@ -78,21 +72,21 @@ func NewMover(plans []Plan, limits schedule.Limits) *Mover {
 		nodes = lists.Union(nodes, p.Old.Members(), p.New.Members())
 	}
 	m.schedule, m.limits, m.parked = schedule.New(moves, withParked(limits)), limits, newParking()
-	m.mostAfterBackfill = max(8, 2*len(nodes))
-	m.onlySwaps = onlySwaps(plans)
-	m.mostSmall = smallBackfills
-	if slices.ContainsFunc(plans, Plan.MovesActive) {
-		m.mostSmall = smallBesideTakeovers
-	}
+	m.mostTakeovers = max(takeoversPerNode, 2*len(nodes))
+	m.hasTakeovers = slices.ContainsFunc(plans, Plan.MovesActive)
+	m.copiesNothing = !slices.ContainsFunc(plans, func(p Plan) bool { return len(p.NewCopies()) > 0 })
 	return m
 }
 
-// withParked sets the limit on moves per node to [mostParked], unless the user has set one. Package
+// movesPerNode is the default of [schedule.Limits].MovesPerNode.
+const movesPerNode = 512
+
+// withParked sets the limit on moves per node to [movesPerNode], unless the user has set one. Package
 // schedule counts even the moves that are only waiting for a disk, so with its low default they
 // would keep new moves from starting.
 func withParked(l schedule.Limits) schedule.Limits {
 	if l.MovesPerNode <= 0 {
-		l.MovesPerNode = mostParked
+		l.MovesPerNode = movesPerNode
 	}
 	return l
 }
@@ -104,9 +98,6 @@ type (
 	// Start starts a move. Its result is reported to [Mover.Done], [Mover.Aborted] or
 	// [Mover.Failed].
 	Start struct{ Plan Plan }
-	// StartSet starts several moves together, as a [Set]. Each reports its result like a single
-	// move.
-	StartSet struct{ Plans []Plan }
 	// Proceed answers [Mover.Ready]: the move may put its new chain into use.
 	Proceed struct{ VB uint16 }
 	// StopMove asks a move to stop if it still can.
@@ -120,7 +111,7 @@ type (
 		// Cause is why the moves have ended, if Answer is [MoverOver].
 		Cause error
 	}
-	// CheckLater schedules a call of [Mover.Check] after the delay in After.
+	// CheckLater schedules a call of [Mover.Next] after the delay in After.
 	CheckLater struct{ After time.Duration }
 	// Progress reports how many of the bucket's moves have ended.
 	Progress struct {
@@ -133,7 +124,6 @@ type (
 )
 
 func (Start) isMoverEffect()       {}
-func (StartSet) isMoverEffect()    {}
 func (Proceed) isMoverEffect()     {}
 func (StopMove) isMoverEffect()    {}
 func (AbortMove) isMoverEffect()   {}
@@ -163,7 +153,7 @@ func (m *Mover) Begin(paused bool) []MoverEffect {
 	return m.next(m.progress())
 }
 
-// Next starts all moves that may start now.
+// Next starts all moves and switches that may start now.
 func (m *Mover) Next() []MoverEffect { return m.next() }
 
 // next starts all moves that may start now, and ends the mover if no moves are left.
@@ -176,56 +166,21 @@ func (m *Mover) next(effects ...MoverEffect) []MoverEffect {
 	case m.stopping != nil:
 		return effects
 	}
-	if m.onlySwaps && m.limits.BackfillsPerNode <= 0 {
-		effects = append(effects, m.nextSwaps()...)
-	} else {
-		effects = append(effects, m.nextMoves()...)
-	}
+	effects = slices.Concat(effects, m.nextStarts(), m.nextSwitches())
 	if m.schedule.Done() && len(m.inFlight) == 0 {
 		return m.end(effects, nil)
 	}
-	return m.checkLater(effects)
+	return append(effects, m.awaitThrottle()...)
 }
 
-// nextMoves resumes the moves that are queued for [Proceed], and then starts new moves, as far as
-// m.mostAfterBackfill allows.
-func (m *Mover) nextMoves() []MoverEffect {
-	room := func() int { return m.mostAfterBackfill - (m.running() - len(m.backfills)) }
-	effects := m.proceed(m.mostSmall, room())
-	if m.mayStart() && room() > 0 {
-		effects = append(effects, m.start()...)
-	}
-	return effects
-}
-
-func (m *Mover) mayStart() bool {
-	return !m.paused && len(m.parked.all) < mostParked && len(m.parked.ready) < m.mostAfterBackfill
-}
-
-// start starts a [Set] of moves if [Mover.chooseSet] finds one, and otherwise starts moves
-// individually. Nothing starts while a Set is running.
-func (m *Mover) start() []MoverEffect {
-	if m.inSet && len(m.inFlight) > 0 {
+// checkAfter returns a timer for [Mover.Next], unless one that is running fires in time.
+func (m *Mover) checkAfter(delay time.Duration) []MoverEffect {
+	at := m.now.Add(delay)
+	if m.checkAt.After(m.now) && !m.checkAt.After(at) {
 		return nil
 	}
-	set := m.chooseSet()
-	if m.inSet = set != nil; m.inSet {
-		for _, plan := range set {
-			m.inFlight[plan.VB] = plan
-		}
-		return []MoverEffect{StartSet{set}}
-	}
-	return m.startEach(m.choose())
-}
-
-func (m *Mover) startEach(moves []schedule.Move) (effects []MoverEffect) {
-	for _, next := range moves {
-		plan := m.plans[uint16(next.VB)]
-		plan.urgent, plan.earlier = m.starts != nil, m.earlierOf(plan)
-		m.inFlight[plan.VB] = plan
-		effects = append(effects, Start{plan})
-	}
-	return effects
+	m.checkAt = at
+	return []MoverEffect{CheckLater{delay}}
 }
 
 // end answers all callers that are still waiting.
@@ -241,85 +196,9 @@ func (m *Mover) progress() MoverEffect {
 	return Progress{Done: m.done, Aborted: len(m.aborted), Nodes: m.schedule.Progress()}
 }
 
-// choose returns the moves that start now.
-func (m *Mover) choose() (starts []schedule.Move) {
-	if m.bytes.rate == 0 {
-		starts = m.schedule.Next()
-		for _, move := range starts {
-			m.beginBackfill(move)
-		}
-		return append(starts, m.chooseSmall()...)
-	}
-	for most := 1; ; {
-		if !m.bytes.allows() {
-			most = 0 // only moves without a backfill
-		}
-		few := m.schedule.NextFew(most)
-		for _, move := range few {
-			m.beginBackfill(move)
-		}
-		starts = append(starts, few...)
-		if most == 0 || len(few) == 0 {
-			return starts
-		}
-	}
-}
-
-// chooseSmall returns moves to start beyond the default limit on backfills, if the vbuckets are
-// nearly empty. It never exceeds a limit that the user has set.
-func (m *Mover) chooseSmall() []schedule.Move {
-	room := m.mostSmall - len(m.backfills)
-	if !m.sizes.small || m.limits.BackfillsPerNode > 0 || room <= 0 {
-		return nil
-	}
-	return m.chooseWider(m.mostSmall, room)
-}
-
-// chooseWider returns at most count moves to start. It chooses them as if the limit on each node's
-// backfills were the argument backfillsPerNode.
-func (m *Mover) chooseWider(backfillsPerNode, count int) []schedule.Move {
-	wider := withParked(m.limits)
-	wider.BackfillsPerNode = backfillsPerNode
-	m.schedule.SetLimits(wider)
-	defer m.schedule.SetLimits(withParked(m.limits))
-	starts := m.schedule.NextFew(count)
-	for _, move := range starts {
-		m.beginBackfill(move)
-	}
-	return starts
-}
-
-func (m *Mover) beginBackfill(move schedule.Move) {
-	if vb := uint16(move.VB); len(m.plans[vb].NewCopies()) > 0 {
-		m.backfills[vb] = true
-		m.bytes.begins()
-	}
-}
-
-func (m *Mover) endBackfill(vb uint16) {
-	if m.backfills[vb] {
-		delete(m.backfills, vb)
-		m.bytes.ends()
-		m.sizes.add(m.bytes.carried)
-	}
-}
-
-// checkLater sets a timer if the throttle is all that keeps the next move from starting. No other
-// event would wake the mover when the throttle allows more traffic.
-func (m *Mover) checkLater(effects []MoverEffect) []MoverEffect {
-	if m.checking || m.paused || m.bytes.allows() || m.schedule.Remaining() == len(m.inFlight) {
-		return effects
-	}
-	if _, known := m.bytes.size(); !known && m.bytes.running > 0 {
-		return effects // the end of the first backfill triggers the next check
-	}
-	m.checking = true
-	return append(effects, CheckLater{m.bytes.pause()})
-}
-
 // BackfillDone records that a move's new copies have their data on disk.
 func (m *Mover) BackfillDone(vb uint16) []MoverEffect {
-	if _, ok := m.inFlight[vb]; !ok || m.over || m.inSet {
+	if _, ok := m.inFlight[vb]; !ok || m.over {
 		return nil
 	}
 	delete(m.parked.unpersisted, vb)
@@ -334,7 +213,7 @@ func (m *Mover) Done(vb uint16) []MoverEffect {
 		return nil
 	}
 	m.done++
-	m.unschedule(vb)
+	m.schedule.MoveDone(int(vb))
 	return m.next(append(m.answerAborting(vb, TooLate, nil), m.progress())...)
 }
 
@@ -344,18 +223,8 @@ func (m *Mover) Aborted(vb uint16) []MoverEffect {
 		return nil
 	}
 	m.aborted = append(m.aborted, vb)
-	m.unschedule(vb)
+	m.schedule.MoveDone(int(vb))
 	return m.next(append(m.answerAborting(vb, MoveAborted, nil), m.progress())...)
-}
-
-// unschedule tells the schedule that a move is done or aborted. The moves of a [Set] bypass the
-// schedule, which still lists them as not started, so they are cancelled there.
-func (m *Mover) unschedule(vb uint16) {
-	if m.inSet {
-		m.schedule.Cancel(int(vb))
-	} else {
-		m.schedule.MoveDone(int(vb))
-	}
 }
 
 // Failed handles the failure of a move. If the moves are already being stopped, the first reason
@@ -374,6 +243,9 @@ func (m *Mover) remove(vb uint16) bool {
 	}
 	m.endBackfill(vb)
 	m.parked.remove(vb)
+	delete(m.built, vb)
+	delete(m.switches.switching, vb)
+	delete(m.switches.finishing, vb)
 	delete(m.inFlight, vb)
 	delete(m.plans, vb)
 	return true
@@ -449,6 +321,11 @@ func (m *Mover) InFlight(vb uint16) (p Plan, ok bool) {
 	return p, ok
 }
 
+// AllInFlight returns the plans of all moves that are in progress, sorted by vbucket.
+func (m *Mover) AllInFlight() []Plan {
+	return slices.SortedFunc(maps.Values(m.inFlight), func(a, b Plan) int { return cmp.Compare(a.VB, b.VB) })
+}
+
 // AbortedMoves returns the vbuckets whose moves were aborted, in the order in which that happened.
 func (m *Mover) AbortedMoves() []uint16 { return slices.Clone(m.aborted) }
 
@@ -481,24 +358,7 @@ func (m *Mover) Throttle(limits schedule.Limits, bytesPerSecond int64, now time.
 // before each call of another method, because the mover has no clock of its own.
 func (m *Mover) Carried(bytes uint64, now time.Time) {
 	m.now = now
-	if m.began.IsZero() {
-		m.began = now
-	}
 	m.bytes.recordTraffic(bytes, now)
-	if m.inSet {
-		// Restart the estimate of a vbucket's size, which is based on the traffic so far. A [Set]
-		// only moves small vbuckets, so counting its traffic would make the remaining vbuckets look
-		// smaller than they are.
-		m.bytes.afterSet = m.bytes.carried
-		m.bytes.done = 0
-		m.sizes = sizeSample{carried: m.bytes.carried}
-	}
-}
-
-// Check checks again whether moves may start.
-func (m *Mover) Check() []MoverEffect {
-	m.checking = false
-	return m.next()
 }
 
 // Traffic tells the caller which streams to measure for [Mover.Carried]. It maps each node to the

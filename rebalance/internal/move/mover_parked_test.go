@@ -20,14 +20,11 @@ type busyDisks struct {
 	size, carried      uint64
 	waiting, switching []uint16
 	mostSwitching      int
+	now                time.Time
 }
 
 func newBusyDisks(moves int, to vbmap.Chain, size uint64, limits schedule.Limits) *busyDisks {
-	plans := make([]Plan, moves)
-	for vb := range plans {
-		plans[vb], _ = NewPlan(uint16(vb), vbmap.Chain{"n0", "n1"}, to)
-	}
-	return &busyDisks{m: NewMover(plans, limits), size: size}
+	return &busyDisks{m: NewMover(plansTo(moves, to), limits), size: size}
 }
 
 func (b *busyDisks) take(effects []MoverEffect) {
@@ -35,7 +32,7 @@ func (b *busyDisks) take(effects []MoverEffect) {
 		switch e := effects[0].(type) {
 		case Start:
 			b.carried += b.size
-			b.m.Carried(b.carried, time.Time{})
+			b.m.Carried(b.carried, b.now)
 			b.waiting = append(b.waiting, e.Plan.VB)
 			effects = append(effects, b.m.AwaitsDisk(e.Plan.VB)...)
 		case Proceed:
@@ -53,31 +50,35 @@ func (b *busyDisks) flush() {
 		b.take(b.m.BackfillDone(vb))
 		b.take(b.m.Ready(vb))
 	}
-	for len(b.switching) > 0 {
-		vb := b.switching[0]
-		b.switching = b.switching[1:]
-		b.take(b.m.Done(vb))
+	for len(b.switching)+len(b.m.parked.ready) > 0 {
+		group := b.switching
+		b.switching, b.now = nil, b.now.Add(groupPatience)
+		b.m.Carried(b.carried, b.now)
+		b.take(b.m.Switched(group...))
+		for _, vb := range group {
+			b.take(b.m.Done(vb))
+		}
+		b.take(b.m.Next())
 	}
 }
 
 func TestMovesWaitForTheDiskTogetherButSwitchInSmallGroups(t *testing.T) {
-	swap, newActive := vbmap.Chain{"n1", "n0"}, vbmap.Chain{"n2", "n1"}
 	for name, c := range map[string]struct {
 		to                 vbmap.Chain
 		size               uint64
 		limits             schedule.Limits
 		waiting, switching int
 	}{
-		"swaps":                {swap, 0, schedule.Limits{}, 512, 9},
-		"urgent swaps":         {swap, 0, schedule.Limits{}, 512, 64},
+		"swaps":                {swapped, 0, schedule.Limits{}, 512, 8},
+		"urgent swaps":         {swapped, 0, schedule.Limits{}, 512, 64},
 		"small vbuckets":       {newActive, 10 << 10, schedule.Limits{}, 512, 8},
-		"vbuckets of 1 MiB":    {newActive, 1 << 20, schedule.Limits{}, 18, 12},
+		"vbuckets of 1 MiB":    {newActive, 1 << 20, schedule.Limits{}, 20, 8},
 		"large vbuckets":       {newActive, 1 << 30, schedule.Limits{}, 4, 4},
 		"an unknown size":      {newActive, 0, schedule.Limits{}, 4, 8},
-		"a limit on moves":     {swap, 0, schedule.Limits{MovesPerNode: 20}, 20, 9},
+		"a limit on moves":     {swapped, 0, schedule.Limits{MovesPerNode: 20}, 20, 8},
 		"a limit on backfills": {newActive, 10 << 10, schedule.Limits{BackfillsPerNode: 3}, 3, 3},
-		"the same for swaps":   {swap, 0, schedule.Limits{BackfillsPerNode: 1}, 1, 1},
-		"a throttle":           {swap, 0, schedule.Limits{}.Tightened(2), 2, 2},
+		"the same for swaps":   {swapped, 0, schedule.Limits{BackfillsPerNode: 1}, 1, 1},
+		"a throttle":           {swapped, 0, schedule.Limits{}.Tightened(2), 2, 2},
 	} {
 		t.Run(name, func(t *testing.T) {
 			const moves = 700
@@ -98,58 +99,25 @@ func TestMovesWaitForTheDiskTogetherButSwitchInSmallGroups(t *testing.T) {
 
 func TestTheDataOfMovesAtTheirBarrierIsBounded(t *testing.T) {
 	const size = 4 << 20
-	b := newBusyDisks(500, vbmap.Chain{"n2", "n1"}, size, schedule.Limits{})
+	b := newBusyDisks(500, newActive, size, schedule.Limits{})
 	b.take(b.m.Begin(false))
 	for i := 0; i < len(b.waiting); i++ { //nolint:intrange // waiting grows
 		b.take(b.m.BackfillDone(b.waiting[i]))
 		b.take(b.m.AwaitsDisk(b.waiting[i]))
 	}
-	assert.InDelta(t, mostParkedBytes/size+b.m.mostAfterBackfill, len(b.waiting), 4, "4 backfills may have begun")
-}
-
-func TestOneReadyMoveSwitchesWhileTheOthersWait(t *testing.T) {
-	b := newBusyDisks(100, vbmap.Chain{"n1", "n0"}, 0, schedule.Limits{})
-	b.take(b.m.Begin(false))
-	assert.Equal(t, []MoverEffect{Proceed{17}}, b.m.Ready(17))
-}
-
-func TestSlowRoundTripsDoNotShrinkUrgentSwitches(t *testing.T) {
-	b := newBusyDisks(100, vbmap.Chain{"n1", "n0"}, 0, schedule.Limits{})
-	b.m.Hurry()
-	b.take(b.m.Begin(false))
-	for _, vb := range b.waiting {
-		b.take(b.m.Ready(vb))
-	}
-	for seconds := range int64(4) {
-		b.m.Carried(0, time.Unix(seconds, 0))
-		batch := b.switching
-		b.switching = nil
-		for _, vb := range batch {
-			b.take(b.m.Done(vb))
-		}
-		assert.Len(t, b.switching, firstUrgentBatch)
-	}
-}
-
-func TestANewThrottleAppliesToParkedMoves(t *testing.T) {
-	b := newBusyDisks(100, vbmap.Chain{"n1", "n0"}, 0, schedule.Limits{})
-	b.take(b.m.Begin(false))
-	b.m.Throttle(schedule.Limits{}.Tightened(1), 0, time.Time{})
-	b.flush()
-	assert.Equal(t, 100, b.m.done)
-	assert.Equal(t, 1, b.mostSwitching)
+	assert.InDelta(t, mostBuiltBytes/size, len(b.waiting), 4, "4 backfills may have begun")
 }
 
 func TestParkedMovesFinishInAPauseButNotAfterAStop(t *testing.T) {
-	b := newBusyDisks(600, vbmap.Chain{"n1", "n0"}, 0, schedule.Limits{})
+	b := newBusyDisks(600, swapped, 0, schedule.Limits{})
 	b.take(b.m.Begin(false))
 	b.take(b.m.Pause(true))
 	b.flush()
 	require.Empty(t, b.m.inFlight)
-	require.Equal(t, mostParked, b.m.done)
+	require.Equal(t, movesPerNode, b.m.done)
 
 	b.take(b.m.Pause(false))
-	assert.Len(t, b.m.Stop(errStopped), 600-mostParked)
+	assert.Len(t, b.m.Stop(errStopped), 600-movesPerNode)
 	var effects []MoverEffect
 	for _, vb := range slices.Sorted(maps.Keys(b.m.inFlight)) {
 		effects = slices.Concat(effects, b.m.Ready(vb), b.m.Failed(vb, errStopped))
@@ -158,7 +126,7 @@ func TestParkedMovesFinishInAPauseButNotAfterAStop(t *testing.T) {
 }
 
 func TestUnpersistedDataTakesOnlyASmallPartOfTheQuota(t *testing.T) {
-	b := newBusyDisks(500, vbmap.Chain{"n2", "n1"}, 100<<10, schedule.Limits{})
+	b := newBusyDisks(500, newActive, 100<<10, schedule.Limits{})
 	b.m.FitQuota(32 << 20)
 	b.m.FitQuota(0)
 	b.take(b.m.Begin(false))

@@ -58,39 +58,3 @@ func TestAStopLetsTakeoversFinish(t *testing.T) {
 	assert.Equal(t, []MoverEffect{Over{errStopped}}, m.Failed(2, errors.New("broken")))
 	assert.Equal(t, 1, m.done)
 }
-
-// All of them could be at their switch when the store stops answering.
-func TestNumberOfMovesWaitingForStoreIsBounded(t *testing.T) {
-	plans := make([]Plan, 100)
-	for vb := range plans {
-		plans[vb], _ = NewPlan(uint16(vb), vbmap.Chain{"n0", "n1"}, vbmap.Chain{"n2", "n1"})
-	}
-	m := NewMover(plans, schedule.Limits{})
-	// copying are the moves with a backfill, switching those after it.
-	var copying, switching []uint16
-	take := func(effects []MoverEffect) {
-		for _, effect := range effects {
-			if start, ok := effect.(Start); ok {
-				copying = append(copying, start.Plan.VB)
-			}
-		}
-	}
-	backfilled := func() {
-		for len(copying) > 0 {
-			vb := copying[0]
-			copying, switching = copying[1:], append(switching, vb)
-			take(m.BackfillDone(vb))
-		}
-	}
-	take(m.Begin(false))
-	backfilled()
-	assert.Less(t, len(switching), 20)
-	done := 0
-	for len(switching) > 0 { // the store answers again
-		vb := switching[0]
-		switching, done = switching[1:], done+1
-		take(m.Done(vb))
-		backfilled()
-	}
-	assert.Equal(t, len(plans), done)
-}

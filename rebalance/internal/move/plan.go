@@ -33,18 +33,19 @@ type Plan struct {
 	// reason why it can't do that. It is only set if the bucket is configured to copy files.
 	Files   []string
 	NoFiles map[string]string
-	// ChecksSource makes the move report [Ready] before its switch, so that its owner can check
-	// that the old active has sent all its documents.
+	// ChecksSource tells the move's owner to check, when the move reports [Ready], that the old
+	// active has sent all its documents.
 	ChecksSource bool
 	// PersistsActive makes the move wait until the old active has its writes on disk too, and not
 	// only the copies that the move builds. Otherwise a move that drops the last replica could
 	// leave durable writes in the memory of a single node.
 	PersistsActive bool
 
-	// These fields are set by [Plan.SetSize]. They hold the vbucket's size in documents and in
-	// bytes, and whether it is small enough to be moved in a [Set].
-	items, bytes uint64
-	small        bool
+	// Items is the number of documents in the old active, or nil if that is unknown.
+	Items *uint64
+
+	// small means that the [Mover] expects the backfill to be over at once.
+	small bool
 	// The field urgent is true if the move started after [Mover.Hurry], and so may skip the wait in
 	// [cluster.StepPersist].
 	//
@@ -83,8 +84,32 @@ func (p Plan) Creates() bool { return p.From == "" }
 
 func (p Plan) hasOldMajority() bool { return len(p.Old.Members()) > len(p.Old)/2 }
 
-// persisting returns the nodes whose disks the move waits for before it switches to the new chain.
-func (p Plan) persisting() vbmap.Chain {
+// isSwap reports whether both chains have the same nodes, and the same number of slots.
+func (p Plan) isSwap() bool {
+	return !p.Creates() && len(p.Old) == len(p.New) && len(p.Drop)+len(p.NewCopies()) == 0
+}
+
+// swapsTwoCopies reports whether the vbucket has exactly two copies, and the move only exchanges
+// their roles. Every durable write then needs both copies, in the old chain as in the new one. So
+// the move can skip the steps "topology" and "barrier", which protect durable writes while the
+// chain changes.
+func (p Plan) swapsTwoCopies() bool { return p.isSwap() && len(p.Old.Members()) == 2 }
+
+// backfilling returns the nodes whose backfills the move tracks. An existing replica may lag too,
+// but the waits for its disk cover that. The exception is a new active for which no barrier
+// follows: after a single long wait, its takeover could take long too.
+func (p Plan) backfilling() []string {
+	switch {
+	case p.swapsTwoCopies():
+		return p.Build
+	case p.small:
+		return nil
+	}
+	return p.NewCopies()
+}
+
+// Persisting returns the nodes whose disks the move waits for before it switches to the new chain.
+func (p Plan) Persisting() vbmap.Chain {
 	if p.PersistsActive {
 		return append(vbmap.Chain{p.From}, p.Build...)
 	}

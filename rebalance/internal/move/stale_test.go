@@ -15,7 +15,6 @@ func TestAStaleCopyIsOnlyDeletedWhileItsActiveServes(t *testing.T) {
 	begin := func() *Machine {
 		m := newMachine(t, vbmap.Chain{"n0", ""}, vbmap.Chain{"n0", "n1"})
 		m.plan.Stale = []string{"n1"}
-		require.False(t, m.plan.FitsSet())
 		require.Equal(t, []Effect{Ask{ID: 1, Node: "n0", Command: workercmd.ReadSeqno{VB: 17}}}, m.Begin()[2:])
 		return m
 	}

@@ -4,8 +4,7 @@ import (
 	"time"
 )
 
-// byteLimit throttles the traffic of moves, by delaying the start of backfills: see rule 7 in the
-// package documentation.
+// byteLimit throttles the traffic of moves, by delaying the start of backfills.
 //
 // It is a token bucket that may go into debt, because the size of a vbucket is not known
 // beforehand, and a move in progress is not slowed down. It reserves the bytes that the running
@@ -19,11 +18,9 @@ type byteLimit struct {
 	reserved float64
 	at       time.Time
 
-	// The field carried is the total traffic so far, in bytes, and afterSet is the total at the end
-	// of the last [Set]. A backfill's size is estimated from the average traffic per move since
-	// then, because a Set's small vbuckets would skew the average.
-	carried, afterSet uint64
-	done, running     int // number of backfills that have ended, and that are running
+	// The field carried is the total traffic so far, in bytes.
+	carried       uint64
+	done, running int // number of backfills that have ended, and that are running
 }
 
 // set changes the rate. If the token bucket is in debt, the debt remains, and is paid off at the
@@ -53,7 +50,7 @@ func (l *byteLimit) size() (bytes float64, known bool) {
 	if l.done == 0 {
 		return 0, false
 	}
-	return float64(l.carried-l.afterSet) / float64(l.done), true
+	return float64(l.carried) / float64(l.done), true
 }
 
 // allows reports whether the throttle lets another backfill start now.

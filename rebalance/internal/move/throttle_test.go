@@ -65,7 +65,7 @@ func (s *throttleSim) pass(d time.Duration, line uint64) {
 	if !s.timer.IsZero() && !s.timer.After(s.now) {
 		s.timer = time.Time{}
 		s.m.Carried(s.carried, s.now)
-		s.perform(s.m.Check())
+		s.perform(s.m.Next())
 	}
 }
 
@@ -160,7 +160,7 @@ func TestLiftingTheLimitReleasesAllMoves(t *testing.T) {
 		s.pass(time.Minute, 1_000_000)
 	}
 	assert.Equal(t, 20, s.m.done)
-	assert.Empty(t, s.m.Check(), "a late timer")
+	assert.Empty(t, s.m.Next(), "a late timer")
 }
 
 // Changing the limit keeps the excess from the previous limit.

@@ -67,6 +67,7 @@ var commandRows = []commandRow{
 	toWorker(workercmd.ReleaseFiles{}, never),
 	toWorker(workercmd.DownloadFiles{}, never),
 	toWorker(workercmd.LoadFiles{}, never),
+	toWorker(workercmd.Batch{Orders: []workercmd.Order{{Command: workercmd.ReadSeqno{}}, {Command: workercmd.SetState{}}}}, never),
 
 	toEngine(enginecmd.Erase{}, untilCompared),
 	toEngine(enginecmd.Unload{}, untilCompared),

@@ -96,6 +96,14 @@ func (g *Guard) passToWorker(ctx context.Context, bucket, node string, c workerc
 // case Hold returns the reason for the hold. It only uses cached facts and doesn't block, so a
 // process may call it.
 func (g *Guard) Hold(bucket string, c workercmd.Command) error {
+	if batch, isBatch := c.(workercmd.Batch); isBatch {
+		for _, order := range batch.Orders {
+			if err := g.Hold(bucket, order.Command); err != nil {
+				return err
+			}
+		}
+		return nil
+	}
 	if workercmd.SpecOf(c).Read {
 		return nil
 	}

@@ -7,7 +7,6 @@ import (
 
 	"github.com/shearpin/shearpin/rebalance/internal/capacity"
 	"github.com/shearpin/shearpin/rebalance/internal/move"
-	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 )
 
 // surveys are the results of [Planner.survey] for several buckets. They are never changed.
@@ -16,8 +15,7 @@ type surveys struct {
 	byBucket map[string]map[string]capacity.Node
 }
 
-// surveysValidFor is how long the vbucket sizes from a survey may be reused to order and group
-// moves.
+// surveysValidFor is how long the vbucket sizes from a survey may be reused.
 const surveysValidFor = 30 * time.Second
 
 // recentSurvey is like [Planner.survey], but reuses a recent result from
@@ -33,26 +31,16 @@ func (p *Planner) recentSurvey(ctx context.Context, bucket string, nodes []strin
 	return p.survey(ctx, bucket, nodes)
 }
 
-// SetSizes fills in the vbucket sizes in the given move plans. The sizes decide which moves are
-// small enough to run together as a [move.Set], so only the source nodes of moves that could join a
-// set are asked. A vbucket of unknown size is moved on its own.
-func (p *Planner) SetSizes(ctx context.Context, bucket string, plans []move.Plan, limits move.Limits) {
-	var sources []string
-	for _, plan := range plans {
-		if plan.FitsSet() {
-			sources = append(sources, plan.From)
-		}
+// SetItems fills in the number of documents in the given move plans, as far as a recent check of
+// the room for a rebuild has counted them.
+func (p *Planner) SetItems(bucket string, plans []move.Plan) {
+	last := p.checked.Load()
+	if last == nil || time.Since(last.began) >= surveysValidFor {
+		return
 	}
-	has := p.recentSurvey(ctx, bucket, lists.Union(sources))
 	for i, plan := range plans {
-		if active, found := has[plan.From].Copies[plan.VB]; found && hasSize(active) {
-			plans[i].SetSize(active.Items, max(active.MemoryBytes, active.DiskBytes), limits)
+		if active, found := last.byBucket[bucket][plan.From].Copies[plan.VB]; found {
+			plans[i].Items = new(active.Items)
 		}
 	}
-}
-
-// hasSize reports whether the size of a copy is known. The size in memory is only enough if all
-// documents are resident.
-func hasSize(c capacity.Size) bool {
-	return c.Items == 0 || c.DiskBytes > 0 || (c.MemoryBytes > 0 && c.NonResident == 0)
 }

@@ -278,9 +278,10 @@ func PlannedNeeds(plans []move.Plan) (needs []CopyNeed, known bool) {
 		for _, node := range plan.Build {
 			need := CopyNeed{VB: plan.VB, Node: node}
 			if !plan.Old.Contains(node) {
-				if need.Items, known = plan.Items(); !known {
+				if plan.Items == nil {
 					return nil, false
 				}
+				need.Items = *plan.Items
 			}
 			needs = append(needs, need)
 		}

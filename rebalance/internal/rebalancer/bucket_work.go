@@ -150,7 +150,7 @@ func (w *bucketWork) prepare(ctx context.Context) error {
 		for i, plan := range w.plans {
 			w.plans[i].ChecksSource = w.order.Kind != KeepCopy && w.needsSourceCheck(plan) // a KeepCopy has read them
 		}
-		w.Planner.SetSizes(ctx, w.name, w.plans, move.Limits(w.Limits.Move))
+		w.Planner.SetItems(w.name, w.plans)
 		w.evicts = w.Planner.Evictions(ctx, target)
 		return w.Janitor.Planned(ctx, target)
 	}

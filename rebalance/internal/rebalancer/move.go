@@ -1,7 +1,6 @@
 package rebalancer
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -12,20 +11,10 @@ import (
 	"github.com/shearpin/shearpin/actors"
 	"github.com/shearpin/shearpin/dcp"
 	"github.com/shearpin/shearpin/rebalance/cluster"
-	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 	"github.com/shearpin/shearpin/rebalance/internal/move"
-	"github.com/shearpin/shearpin/rebalance/internal/nodes"
 	"github.com/shearpin/shearpin/rebalance/internal/stall"
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
-	"github.com/shearpin/shearpin/rebalance/store"
 )
-
-// moveProcess moves one vbucket, as its machine decides. It is linked to the rebalancer. If it
-// dies, the workers still finish the commands that they have received.
-type moveProcess struct {
-	actors.Base
-	*runningMove
-}
 
 // moveEnv is common to all moves of a bucket.
 type moveEnv struct {
@@ -39,8 +28,7 @@ type moveEnv struct {
 }
 
 // runningMove is a vbucket move in progress. It manages the move's timers and reports its progress.
-// It runs either in a process of its own, or in one that it shares with the other moves of a
-// [move.Set].
+// It runs in the bucket's [setProcess].
 type runningMove struct {
 	moveEnv
 	plan    move.Plan
@@ -52,9 +40,11 @@ type runningMove struct {
 	since time.Time
 	// advanced is when the move last made progress.
 	advanced time.Time
-	// recorded delivers the result of storing the old active's purge seqno, which
-	// [moveEnv.recordSources] does in the background. It is nil until the takeover begins.
-	recorded <-chan error
+	// recorded is nil until [setProcess.recordSources] is called for the move.
+	recorded *recording
+	// These functions let the compactor go on with the vbucket, and with the nodes whose disks the
+	// move has waited for. The latter is nil until the move waits for disks.
+	releaseVBucket, releaseNodes func()
 }
 
 // timerSlot identifies a move's timer by its kind and node. A move has at most one timer in each
@@ -79,18 +69,9 @@ type timerDue struct {
 	at    time.Time
 }
 
-// requestBackstop is the timeout of a move's requests to workers. It is longer than any of the
-// move's own watchdog timers, so that the move's machine times out first, and can name the node
-// that did not answer.
-const requestBackstop = time.Hour
-
-// waitReportInterval is how often a move reports what it waits for.
-const waitReportInterval = time.Second
-
 // The messages between a rebalancer and its moves.
 type (
-	// toMove wraps an event for [runningMove.handleEvent] with the move that it is for, because one
-	// process may run many moves.
+	// toMove wraps an event for [runningMove.handleEvent] with the move that it is for.
 	toMove struct {
 		vb    uint16
 		event any
@@ -103,16 +84,12 @@ type (
 		bucket, node string
 		copies       map[uint16]workercmd.Copy
 	}
-	moveBegin       struct{}
-	waitReportDue   struct{}
 	moveProceed     struct{}
 	moveStop        struct{}
 	moveAbort       struct{}
 	moveStreamEnded struct{ event dcp.StreamEnded }
-	moveCommitted   struct {
-		id  int
-		err error
-	}
+	// movesSwitched has the vbuckets whose new chains have just been stored.
+	movesSwitched  []uint16
 	backfillDone   struct{ vb uint16 }
 	moveAwaitsDisk struct{ vb uint16 }
 	// moveReady means that a move waits for permission to switch. It is refused if err is set.
@@ -130,57 +107,20 @@ type (
 	}
 )
 
-func newMove(env moveEnv, plan move.Plan) *moveProcess {
-	machine := move.New(plan, env.token, move.Limits(env.Limits.Move), verificationOf(env.Settings.Load().Verify))
-	return &moveProcess{runningMove: newRunningMove(env, plan, machine)}
-}
-
-func (m *moveProcess) Init(c *actors.Context) error {
-	m.begin(c)
-	c.Continue(moveBegin{})
-	return nil
-}
-
-func (m *moveProcess) HandleInfo(c *actors.Context, msg any) error {
-	var effects []move.Effect
-	switch msg := msg.(type) {
-	case moveBegin:
-		effects = m.machine.Begin()
-	case actors.Response:
-		effects = m.machine.Answered(responseOf(msg))
-	case moveCommitted:
-		effects = m.machine.Answered(msg.id, nil, msg.err)
-	case toMove:
-		effects = m.handleEvent(c, msg.event)
-	default:
-		return m.Base.HandleInfo(c, msg)
-	}
-	for _, effect := range effects {
-		if finished := m.apply(c, effect); finished {
-			return actors.Normal
-		}
-	}
-	return nil
-}
-
-func newRunningMove(env moveEnv, plan move.Plan, machine *move.Machine) *runningMove {
-	return &runningMove{
+func beginMove(c *actors.Context, env moveEnv, plan move.Plan, machine *move.Machine) *runningMove {
+	m := &runningMove{
 		moveEnv: env, plan: plan, machine: machine, timers: timers{},
-		log: env.Log.With("part", "move", "bucket", env.bucket, "vb", plan.VB, "epoch", env.token.Epoch),
+		log:            env.Log.With("part", "move", "bucket", env.bucket, "vb", plan.VB, "epoch", env.token.Epoch),
+		releaseVBucket: untilEnd(c.Ctx(), env.Compactor.Hold(env.bucket, plan.VB)),
 	}
-}
-
-func (m *runningMove) begin(c *actors.Context) {
-	m.Compactor.Hold(c.Ctx(), m.bucket, m.plan.VB)
-	m.log.Debug("move_started", "producer", m.plan.From, "consumer", m.plan.Destination(), "old", m.plan.Old, "new", m.plan.New)
-	c.SendAfter(waitReportInterval, toMove{m.plan.VB, waitReportDue{}})
+	m.log.Debug("move_started", "producer", plan.From, "consumer", plan.Destination(), "old", plan.Old, "new", plan.New)
+	return m
 }
 
 // handleEvent handles every event except a worker's answer, and returns the machine's effects.
 func (m *runningMove) handleEvent(c *actors.Context, event any) []move.Effect {
 	switch msg := event.(type) {
-	case waitReportDue:
-		c.SendAfter(waitReportInterval, toMove{m.plan.VB, msg})
+	case waitReportsDue:
 		c.Send(m.parent, moveWaits{m.plan.VB, m.machine.WaitsFor(), m.machine.Missing()})
 		if nodes := m.machine.WantsCopies(); len(nodes) > 0 && c.Clock().Now().Sub(m.advanced) >= stall.Interval {
 			c.Send(m.parent, copiesWanted{nodes})
@@ -206,34 +146,11 @@ func (m *runningMove) handleEvent(c *actors.Context, event any) []move.Effect {
 	return nil
 }
 
-// responseOf unwraps a worker's answer to a [move.Ask].
-func responseOf(r actors.Response) (id int, value any, err error) {
-	id, _ = r.Tag.(int)
-	if r.Err != nil {
-		return id, nil, r.Err
-	}
-	answer, ok := r.Value.(workercmd.Answer)
-	if !ok {
-		return id, nil, engineconn.ErrWrongAnswer
-	}
-	return id, answer.Value, nodes.PublicError(answer.Err)
-}
-
 // apply carries out an effect, and reports whether it was the move's last.
 func (m *runningMove) apply(c *actors.Context, effect move.Effect) (finished bool) {
 	switch e := effect.(type) {
 	case move.Began:
 		m.announceStep(c, e.Step)
-		// Start storing the old active's purge seqno now, because clients would otherwise wait for
-		// that during the commit. The new copies are already complete, and a takeover never rolls
-		// one back.
-		if e.Step == cluster.StepTakeover {
-			m.recorded = m.recordSources(c, m.plan)
-		}
-	case move.Ask:
-		m.ask(c, e)
-	case move.Commit:
-		m.commit(c, e, m.recorded)
 	case move.Downloading:
 		c.Send(m.parent, moveDownloads{m.plan.VB})
 	case move.Copied:
@@ -244,6 +161,9 @@ func (m *runningMove) apply(c *actors.Context, effect move.Effect) (finished boo
 	case move.BackfillDone:
 		c.Send(m.parent, backfillDone{m.plan.VB})
 	case move.AwaitsDisk:
+		if m.releaseNodes == nil {
+			m.releaseNodes = untilEnd(c.Ctx(), m.Compactor.HoldNodes(m.plan.Persisting()))
+		}
 		c.Send(m.parent, moveAwaitsDisk{m.plan.VB})
 	case move.Ready:
 		m.reportReady(c)
@@ -278,77 +198,14 @@ func (m *runningMove) announceStep(c *actors.Context, step cluster.Step) {
 	m.Events.Publish(event)
 }
 
-// ask sends a command to a worker, whose answer arrives as an [actors.Response]. The guard may have
-// put the bucket on hold since the rebalance checked it, for example because the nodes turn out to
-// have a newer map than the store. In that case the command fails without being sent.
-func (env moveEnv) ask(c *actors.Context, e move.Ask) {
-	if hold := env.Guard.Hold(env.bucket, e.Command); hold != nil {
-		c.Send(c.Self(), actors.Response{Tag: e.ID, Err: hold})
-		return
-	}
-	command := e.Command
-	if e.Next != nil && env.Guard.Hold(env.bucket, e.Next) == nil {
-		command = workercmd.Ahead{Command: e.Command, Next: e.Next}
-	}
-	c.Request(env.Router.Worker(env.bucket, e.Node), requestBackstop, command, e.ID)
-}
-
-func changesOf(plans []move.Plan) (changes []store.ChainChange) {
-	for _, plan := range plans {
-		changes = append(changes, store.ChainChange{VB: int(plan.VB), Old: plan.Old, New: plan.New})
-	}
-	return changes
-}
-
-// recordSources stores, in the background, the purge seqnos of the old actives from which the given
-// moves have built new copies. A new copy lacks the tombstones that its source has purged, but
-// doesn't know that, so the manager has to remember it. The returned channel delivers the result.
-func (env moveEnv) recordSources(c *actors.Context, plans ...move.Plan) <-chan error {
-	recorded := make(chan error, 1)
-	c.Go(func(ctx context.Context) any {
-		recorded <- env.Janitor.RecordSources(ctx, env.bucket, changesOf(plans)...)
-		return nil
-	})
-	return recorded
-}
-
-// commit writes the moves' new chains to the map in the store, and has that map published.
-//
-// It first waits for [moveEnv.recordSources] to finish. The last argument is the channel from an
-// earlier call of recordSources, or nil if commit should make that call itself.
-func (env moveEnv) commit(c *actors.Context, e move.Commit, recorded <-chan error) {
-	if recorded == nil {
-		recorded = env.recordSources(c, e.Plans...)
-	}
-	changes := changesOf(e.Plans)
-	publish := env.Publisher.ReplicaAdded
-	for _, plan := range e.Plans {
-		if plan.MovesActive() || len(plan.Drop) > 0 {
-			publish = env.Buckets.Changed
-		}
-	}
-	c.Go(func(ctx context.Context) any {
-		select {
-		case err := <-recorded:
-			if err != nil {
-				return moveCommitted{e.ID, err}
-			}
-		case <-ctx.Done():
-			return nil
-		}
-		err := env.Buckets.UpdateChains(ctx, env.bucket, env.token.Epoch, changes...)
-		if err == nil {
-			publish(env.bucket)
-			if err := env.Janitor.Moved(ctx, env.bucket, changes...); err != nil { // not fatal: the map is authoritative
-				env.Log.Info("gaps_not_stored", "part", "move", "bucket", env.bucket,
-					"vb", changes[0].VB, "epoch", env.token.Epoch, "err", err)
-			}
-		}
-		return moveCommitted{e.ID, err}
-	})
-}
-
 func (m *runningMove) finish(c *actors.Context, e move.Finished) {
+	for _, timer := range m.timers {
+		timer.Stop()
+	}
+	m.releaseVBucket()
+	if m.releaseNodes != nil {
+		m.releaseNodes()
+	}
 	ended := moveEnded{vb: m.plan.VB}
 	if e.Failure != nil {
 		ended.err = moveError(m.plan, *e.Failure)

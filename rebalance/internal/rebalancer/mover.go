@@ -1,7 +1,6 @@
 package rebalancer
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -27,7 +26,7 @@ import (
 // [Mover.Handle], and then check the field Over to see whether the moves have ended.
 type Mover struct {
 	// recheck returns an error if a move has become unsafe since it was planned. It is called when
-	// the move starts. If the move has to wait for disks, it is called again after that wait.
+	// the move starts, and again before it switches.
 	recheck func(move.Plan) error
 	// Over means that the moves have ended. Err is the error that ended them, or nil if every move
 	// was completed or aborted. Leftovers are the copies that could not be deleted.
@@ -40,20 +39,14 @@ type Mover struct {
 	bucket  string
 	servers []string
 	token   workercmd.Token
-	// sourceChecks is as in [moveEnv].
-	sourceChecks *semaphore.Weighted
-	log          *slog.Logger
+	log     *slog.Logger
 	// unsubscribe stops the events from replications. It is nil until Begin.
 	unsubscribe func()
 
 	machine *move.Mover
 	planned int
-	// moves maps each vbucket to the process that runs its move, and vbs is the reverse mapping.
-	// One process can run many small moves together, as a [move.Set]. The field set is that
-	// process, if one is running.
-	moves map[uint16]*actors.PID
-	vbs   map[*actors.PID][]uint16
-	set   *actors.PID
+	// set is the [setProcess] that runs the moves. It is nil until the first move starts.
+	set *actors.PID
 	// These fields serve to measure the moves' traffic. For each node, counting holds the vbuckets
 	// whose replicated bytes are being measured. counted is when that map was last updated.
 	// carriedBefore is the total number of bytes from before this bucket's moves.
@@ -74,8 +67,8 @@ type abortCaller struct {
 }
 
 type (
-	// throttleDue means that it is time to check whether another move may start.
-	throttleDue struct{}
+	// checkDue means that it is time to check whether another move may start or switch.
+	checkDue struct{}
 	// replicationEvent is an event of a replication of any bucket.
 	replicationEvent struct{ event dcp.Event }
 )
@@ -89,7 +82,7 @@ func NewMover(tracker *Tracker, bucket string, servers []string, token workercmd
 		Parts:   tracker.Parts, tracker: tracker, bucket: bucket, servers: servers, token: token,
 		log:     tracker.Log.With("part", "mover", "bucket", bucket, "epoch", token.Epoch),
 		machine: move.NewMover(plans, tracker.Limits.Schedule), planned: len(plans),
-		moves: map[uint16]*actors.PID{}, vbs: map[*actors.PID][]uint16{}, callers: map[int]abortCaller{}, queried: map[string]time.Time{},
+		callers: map[int]abortCaller{}, queried: map[string]time.Time{},
 	}
 }
 
@@ -122,8 +115,10 @@ func (m *Mover) Handle(c *actors.Context, msg any) {
 	case ThrottleChanged:
 		m.applyThrottle(c)
 		effects = m.machine.Next()
-	case throttleDue:
-		effects = m.machine.Check()
+	case checkDue:
+		effects = m.machine.Next()
+	case movesSwitched:
+		effects = m.machine.Switched(msg...)
 	case backfillDone:
 		effects = m.machine.BackfillDone(msg.vb)
 	case moveAwaitsDisk:
@@ -138,16 +133,14 @@ func (m *Mover) Handle(c *actors.Context, msg any) {
 		m.readCopies(c, msg.nodes)
 	case copiesRead:
 		if msg.bucket == m.bucket && msg.copies != nil {
-			for vb, pid := range m.moves {
-				c.Send(pid, toMove{vb, msg})
-			}
+			c.Send(m.set, msg)
 		}
 	case moveEnded:
 		effects = m.handleMoveEnd(c, msg)
 	case moveAbortRefused:
 		effects = m.machine.AbortRefused(msg.vb)
 	case actors.Exit:
-		effects = m.handleMoveDied(c, msg)
+		effects = m.handleSetDied(c, msg)
 	}
 	m.perform(c, effects)
 }
@@ -223,27 +216,22 @@ func (m *Mover) handleReplicationChanged(c *actors.Context, event dcp.Event) {
 			m.fail(c, v.cause)
 		}
 	case dcp.StreamEnded:
-		// A running [move.Set] needs this event even for a vbucket that it isn't moving. The node
-		// may be trying to reopen the stream, and the batched commands of the Set would cancel that
-		// attempt.
-		if pid := cmp.Or(m.set, m.moves[e.VB]); pid != nil && e.Bucket == m.bucket {
-			c.Send(pid, toMove{e.VB, moveStreamEnded{e}})
+		if _, inFlight := m.machine.InFlight(e.VB); inFlight && e.Bucket == m.bucket {
+			c.Send(m.set, toMove{e.VB, moveStreamEnded{e}})
 		}
 	}
 }
 
-// handleMoveDied handles the exit of a process that ran a single move or a [move.Set]. After an
-// abnormal exit, it fails the process's moves that are still in flight. After a normal exit, the
-// moves have already reported their ends.
-func (m *Mover) handleMoveDied(c *actors.Context, exit actors.Exit) (effects []move.MoverEffect) {
-	for _, vb := range m.vbs[exit.PID] {
-		delete(m.moves, vb)
-		if plan, inFlight := m.machine.InFlight(vb); inFlight && !actors.IsNormal(exit.Reason) {
-			err := &cluster.MoveError{VB: vb, From: plan.From, To: plan.Destination(), Err: exit.Reason}
-			effects = append(effects, m.handleMoveEnd(c, moveEnded{vb: vb, err: err})...)
-		}
+// handleSetDied fails the moves that are in flight if the process that ran them has exited.
+func (m *Mover) handleSetDied(c *actors.Context, exit actors.Exit) (effects []move.MoverEffect) {
+	if exit.PID != m.set {
+		return nil
 	}
-	delete(m.vbs, exit.PID)
+	m.set = nil
+	for _, plan := range m.machine.AllInFlight() {
+		err := &cluster.MoveError{VB: plan.VB, From: plan.From, To: plan.Destination(), Err: exit.Reason}
+		effects = append(effects, m.handleMoveEnd(c, moveEnded{vb: plan.VB, err: err})...)
+	}
 	return effects
 }
 
@@ -275,29 +263,26 @@ func (m *Mover) perform(c *actors.Context, effects []move.MoverEffect) {
 		return
 	}
 	m.count(c.Clock().Now()) // counting must start before the first stream does
+	var starts startMoves
+	var proceeds proceedMoves
 	for len(effects) > 0 {
 		effect := effects[0]
 		effects = effects[1:]
+		// If a move has become unsafe, the effects that end the bucket's moves go to the front of
+		// the queue, so that no other move starts or switches first.
 		switch e := effect.(type) {
 		case move.Start:
-			effects = append(effects, m.start(c, newMove(m.env(c), e.Plan), e.Plan)...)
-			m.set = nil
-		case move.StartSet:
-			effects = append(effects, m.start(c, newSet(m.env(c), e.Plans), e.Plans...)...)
-			m.set = m.moves[e.Plans[0].VB]
+			starts, effects = append(starts, e.Plan), append(m.checkStart(c, e.Plan), effects...)
 		case move.Proceed:
-			// If the move has become unsafe, [Mover.proceed] returns the effects that stop the
-			// bucket's moves. Put them at the front of the queue, so that no other move switches to
-			// its new chain first.
-			effects = append(m.proceed(c, e.VB), effects...)
+			proceeds, effects = append(proceeds, e.VB), append(m.checkSwitch(e.VB), effects...)
 		case move.StopMove:
-			c.Send(m.moves[e.VB], toMove{e.VB, moveStop{}})
+			c.Send(m.set, toMove{e.VB, moveStop{}})
 		case move.AbortMove:
-			c.Send(m.moves[e.VB], toMove{e.VB, moveAbort{}})
+			c.Send(m.set, toMove{e.VB, moveAbort{}})
 		case move.AnswerAbort:
 			m.answerAbort(e)
 		case move.CheckLater:
-			c.SendAfter(e.After, throttleDue{})
+			c.SendAfter(e.After, checkDue{})
 		case move.Progress:
 			m.tracker.progress(c, e)
 		case move.Over:
@@ -308,6 +293,12 @@ func (m *Mover) perform(c *actors.Context, effects []move.MoverEffect) {
 			m.End(c)
 			return
 		}
+	}
+	if len(proceeds) > 0 {
+		c.Send(m.set, proceeds)
+	}
+	if len(starts) > 0 {
+		c.Send(m.set, starts)
 	}
 }
 
@@ -328,47 +319,29 @@ func (m *Mover) announce(c *actors.Context, vb uint16, err error) {
 	m.Events.Publish(cluster.MoveEnded{Bucket: m.bucket, VB: vb, Err: err, At: c.Clock().Now()})
 }
 
-func (m *Mover) env(c *actors.Context) moveEnv {
-	if m.sourceChecks == nil {
-		m.sourceChecks = semaphore.NewWeighted(maxSourceChecks)
+// checkStart announces a move, and makes sure that there is a process to run it. If there is none,
+// or the move has become unsafe, checkStart fails the move, and returns the resulting effects.
+func (m *Mover) checkStart(c *actors.Context, plan move.Plan) []move.MoverEffect {
+	m.Events.Publish(cluster.MoveStarted{Bucket: m.bucket, VB: plan.VB, Old: plan.Old, New: plan.New, At: c.Clock().Now()})
+	m.tracker.machine.Began(plan.VB, c.Clock().Now()) // published together with the first step, which follows at once
+	err := m.recheck(plan)
+	if err == nil && m.set == nil {
+		env := moveEnv{m.Parts, m.bucket, m.token, c.Self(), semaphore.NewWeighted(maxSourceChecks)}
+		m.set, err = c.StartLink(newSet(env), actors.WithKind("move"))
 	}
-	return moveEnv{m.Parts, m.bucket, m.token, c.Self(), m.sourceChecks}
-}
-
-// start starts a process that runs the given plans: either a single move, or several as a
-// [move.Set]. If a move has become unsafe or the process can't be started, start informs the
-// [move.Mover] state machine of the failure, and returns the resulting effects.
-func (m *Mover) start(c *actors.Context, process actors.Process, plans ...move.Plan) []move.MoverEffect {
-	for _, plan := range plans {
-		m.Events.Publish(cluster.MoveStarted{Bucket: m.bucket, VB: plan.VB, Old: plan.Old, New: plan.New, At: c.Clock().Now()})
-		m.tracker.machine.Began(plan.VB, c.Clock().Now()) // published together with the first step, which follows at once
-	}
-	for _, plan := range plans {
-		if err := m.recheck(plan); err != nil {
-			return m.refuse(plan, err)
-		}
-	}
-	pid, err := c.StartLink(process, actors.WithKind("move"))
 	if err != nil {
-		return m.refuse(plans[0], err)
-	}
-	for _, plan := range plans {
-		m.moves[plan.VB], m.vbs[pid] = pid, append(m.vbs[pid], plan.VB)
+		return m.refuse(plan, err)
 	}
 	return nil
 }
 
-// proceed allows a waiting move to switch to its new chain, which includes the takeover if the
-// active moves.
-//
-// The move may have become unsafe while it waited, so proceed checks it again. If it is unsafe,
-// proceed fails the move, and returns the effects of that failure for the caller to perform.
-func (m *Mover) proceed(c *actors.Context, vb uint16) []move.MoverEffect {
+// checkSwitch fails a move that has become unsafe while it waited for its switch, and returns the
+// resulting effects.
+func (m *Mover) checkSwitch(vb uint16) []move.MoverEffect {
 	plan, _ := m.machine.InFlight(vb)
 	if err := m.recheck(plan); err != nil {
 		return m.refuse(plan, err)
 	}
-	c.Send(m.moves[vb], toMove{vb, moveProceed{}})
 	return nil
 }
 
@@ -376,7 +349,7 @@ func (m *Mover) refuse(plan move.Plan, err error) []move.MoverEffect {
 	return m.machine.Failed(plan.VB, &cluster.MoveError{VB: plan.VB, From: plan.From, To: plan.Destination(), Err: err})
 }
 
-// End abandons the moves in progress, by stopping their processes. The workers still finish the
+// End abandons the moves in progress, by stopping their process. The workers still finish the
 // commands that they have already received.
 func (m *Mover) End(c *actors.Context) {
 	if m.Over {
@@ -389,8 +362,8 @@ func (m *Mover) End(c *actors.Context) {
 	for node := range m.counting {
 		m.Router.Count(m.bucket, node, nil)
 	}
-	for pid := range m.vbs {
-		c.Exit(pid, actors.Shutdown)
+	if m.set != nil {
+		c.Exit(m.set, actors.Shutdown)
 	}
 }
 

@@ -156,8 +156,8 @@ func (r *rebalancer) handle(c *actors.Context, msg any) error {
 		return r.apply(c, r.abort.handleNodeRestarted(m.Node))
 	case Stop:
 		r.stop(c)
-	case ThrottleChanged, replicationEvent, throttleDue, copiesWanted, copiesRead,
-		backfillDone, moveAwaitsDisk, moveReady, moveEnded, moveAbortRefused, actors.Exit:
+	case ThrottleChanged, replicationEvent, checkDue, copiesWanted, copiesRead,
+		backfillDone, moveAwaitsDisk, moveReady, movesSwitched, moveEnded, moveAbortRefused, actors.Exit:
 		if r.mover != nil {
 			r.mover.Handle(c, m)
 		}
@@ -438,7 +438,7 @@ func (r *rebalancer) conclude(c *actors.Context, err error) error {
 	return nil
 }
 
-// Terminate ends the moves. Their processes are linked to the rebalancer, but a normal exit doesn't
+// Terminate ends the moves. Their process is linked to the rebalancer, but a normal exit doesn't
 // propagate over a link.
 func (r *rebalancer) Terminate(c *actors.Context, _ error) {
 	if r.mover != nil {

@@ -1,12 +1,20 @@
 package rebalancer
 
 import (
+	"context"
+	"maps"
+	"slices"
+	"time"
+
 	"github.com/shearpin/shearpin/actors"
+	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 	"github.com/shearpin/shearpin/rebalance/internal/move"
+	"github.com/shearpin/shearpin/rebalance/internal/nodes"
+	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
-// setProcess runs the moves of a [move.Set]. To the rebalancer, each of them looks like a single
-// move.
+// setProcess runs the moves of a bucket, as a [move.Set] decides. It is linked to the rebalancer.
+// If it dies, the workers still finish the commands that they have received.
 type setProcess struct {
 	actors.Base
 	moveEnv
@@ -14,54 +22,93 @@ type setProcess struct {
 	// moves are those that haven't finished.
 	moves  map[uint16]*runningMove
 	timers timers
+	// isFlushDue means that a [flushDue] is in the mailbox.
+	isFlushDue bool
 }
 
-// setTimerDue is sent when a timer fires that belongs to the [move.Set] as a whole, rather than to
-// one of its moves.
-type setTimerDue struct{ timer move.Timer }
+// The messages of a [setProcess].
+type (
+	// startMoves and proceedMoves are sent by the rebalancer.
+	startMoves   []move.Plan
+	proceedMoves []uint16
+	// flushDue makes the process send the moves' requests. It goes to the end of the mailbox, so
+	// that the requests that result from all earlier messages share their batches.
+	flushDue       struct{}
+	commitsDue     struct{}
+	waitReportsDue struct{}
+)
 
-func newSet(env moveEnv, plans []move.Plan) *setProcess {
-	s := &setProcess{
+// requestBackstop is the timeout of requests to workers. It is longer than any of the moves' own
+// watchdog timers, so that a move's machine times out first, and can name the node that did not
+// answer.
+const requestBackstop = time.Hour
+
+// waitReportInterval is how often a move reports what it waits for.
+const waitReportInterval = time.Second
+
+func newSet(env moveEnv) *setProcess {
+	return &setProcess{
 		moveEnv: env, moves: map[uint16]*runningMove{}, timers: timers{},
-		machine: move.NewSet(plans, env.token, move.Limits(env.Limits.Move), verificationOf(env.Settings.Load().Verify)),
+		machine: move.NewSet(env.token, move.Limits(env.Limits.Move), verificationOf(env.Settings.Load().Verify)),
 	}
-	for _, plan := range plans {
-		s.moves[plan.VB] = newRunningMove(env, plan, s.machine.Move(plan.VB))
-	}
-	return s
 }
 
 func (s *setProcess) Init(c *actors.Context) error {
-	for _, m := range s.moves {
-		m.begin(c)
-	}
-	c.Continue(moveBegin{})
+	c.SendAfter(waitReportInterval, waitReportsDue{})
 	return nil
 }
 
 func (s *setProcess) HandleInfo(c *actors.Context, msg any) error {
 	switch msg := msg.(type) {
-	case moveBegin:
-		return s.perform(c, s.machine.Begin())
-	case actors.Response:
-		return s.perform(c, s.machine.Answered(responseOf(msg)))
-	case moveCommitted:
-		return s.perform(c, s.machine.Answered(msg.id, nil, msg.err))
-	case setTimerDue:
-		return s.perform(c, s.machine.Fired(msg.timer))
-	case toMove:
-		if ended, ok := msg.event.(moveStreamEnded); ok {
-			s.machine.StreamEnded(ended.event.Consumer)
-		}
-		if m := s.moves[msg.vb]; m != nil {
-			return s.perform(c, s.machine.Combine(msg.vb, m.handleEvent(c, msg.event)))
-		}
+	case flushDue:
+		s.isFlushDue = false
+		s.perform(c, s.machine.Flush())
 		return nil
+	case startMoves:
+		for _, plan := range msg {
+			m := beginMove(c, s.moveEnv, plan, s.machine.Add(plan))
+			s.moves[plan.VB] = m
+			s.perform(c, s.machine.Combine(plan.VB, m.machine.Begin()))
+		}
+	case proceedMoves:
+		s.recordSources(c, msg)
+		s.tell(c, moveProceed{}, msg...)
+	case actors.Response:
+		s.perform(c, s.machine.Answered(responseOf(msg)))
+	case chainsCommitted:
+		if msg.err == nil {
+			c.Send(s.parent, movesSwitched(msg.vbs))
+		}
+		s.perform(c, s.machine.Answered(msg.id, nil, msg.err))
+	case commitsDue:
+		s.machine.Fired()
+	case toMove:
+		s.tell(c, msg.event, msg.vb)
+	case copiesRead:
+		s.tell(c, msg, slices.Sorted(maps.Keys(s.moves))...)
+	case waitReportsDue:
+		c.SendAfter(waitReportInterval, msg)
+		s.tell(c, msg, slices.Sorted(maps.Keys(s.moves))...)
+	default:
+		return s.Base.HandleInfo(c, msg)
 	}
-	return s.Base.HandleInfo(c, msg)
+	if !s.isFlushDue {
+		s.isFlushDue = true
+		c.Send(c.Self(), flushDue{})
+	}
+	return nil
 }
 
-func (s *setProcess) perform(c *actors.Context, effects []move.Effect) error {
+// tell passes an event to the moves of some vbuckets, unless they have finished.
+func (s *setProcess) tell(c *actors.Context, event any, vbs ...uint16) {
+	for _, vb := range vbs {
+		if m := s.moves[vb]; m != nil {
+			s.perform(c, s.machine.Combine(vb, m.handleEvent(c, event)))
+		}
+	}
+}
+
+func (s *setProcess) perform(c *actors.Context, effects []move.Effect) {
 	for _, effect := range effects {
 		switch e := effect.(type) {
 		case move.OfMove:
@@ -71,12 +118,48 @@ func (s *setProcess) perform(c *actors.Context, effects []move.Effect) error {
 		case move.Ask:
 			s.ask(c, e)
 		case move.Commit:
-			s.commit(c, e, nil)
+			s.commit(c, e)
 		case move.SetTimer:
-			s.timers.set(c, e, setTimerDue{e.Timer})
-		case move.Finished:
-			return actors.Normal
+			s.timers.set(c, e, commitsDue{})
 		}
 	}
-	return nil
+}
+
+// ask sends a command to a worker, whose answer arrives as an [actors.Response]. The guard may have
+// put the bucket on hold since the rebalance checked it, for example because the nodes turn out to
+// have a newer map than the store. In that case the command fails without being sent.
+func (s *setProcess) ask(c *actors.Context, e move.Ask) {
+	if hold := s.Guard.Hold(s.bucket, e.Command); hold != nil {
+		c.Send(c.Self(), actors.Response{Tag: e.ID, Err: hold})
+		return
+	}
+	c.Request(s.Router.Worker(s.bucket, e.Node), requestBackstop, e.Command, e.ID)
+}
+
+// responseOf unwraps a worker's answer to a [move.Ask].
+func responseOf(r actors.Response) (id int, value any, err error) {
+	id, _ = r.Tag.(int)
+	if r.Err != nil {
+		return id, nil, r.Err
+	}
+	answer, ok := r.Value.(workercmd.Answer)
+	if !ok {
+		return id, nil, engineconn.ErrWrongAnswer
+	}
+	results, _ := answer.Value.(workercmd.Results)
+	for i := range results {
+		results[i].Err = nodes.PublicError(results[i].Err)
+	}
+	return id, answer.Value, nodes.PublicError(answer.Err)
+}
+
+// untilEnd makes sure that release is called when ctx ends, even if the process is killed. Calling
+// the result calls it earlier.
+func untilEnd(ctx context.Context, release func()) (releaseNow func()) {
+	stop := context.AfterFunc(ctx, release)
+	return func() {
+		if stop() {
+			release()
+		}
+	}
 }

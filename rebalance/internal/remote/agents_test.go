@@ -2,7 +2,6 @@ package remote
 
 import (
 	"context"
-	"errors"
 	"net"
 	"strings"
 	"sync/atomic"
@@ -16,7 +15,6 @@ import (
 
 	"github.com/shearpin/shearpin/actors/actortest"
 	"github.com/shearpin/shearpin/dcp"
-	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance/internal/clocks"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/wire"
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
@@ -150,60 +148,22 @@ func TestAFrozenEngineGetsOnlyOnePollThatCannotBeCancelled(t *testing.T) {
 	})
 }
 
-func TestTheNextCommandIsPipelined(t *testing.T) {
+func TestTheResultsOfABatchKeepTheirTypesAndErrors(t *testing.T) {
 	within(t, func(t *testing.T, w *world) {
-		n1 := w.agents["n1"]
-		var ids []string
-		n1.on("takeover", func(wire.Request) (any, error) { return nil, errors.New("refused") })
-		n1.on("read_seqno", func(r wire.Request) (any, error) {
-			ids = append(ids, r.ID)
-			return workercmd.Seqnos{High: uint64(len(ids))}, nil
-		})
+		results := workercmd.Results{
+			{Order: 2, Value: workercmd.Seqnos{High: 42}}, {Order: 0, Err: &dcp.StaleEpoch{Got: 3}}, {Order: 1, Dropped: true},
+		}
+		w.agents["n1"].on("batch", func(wire.Request) (any, error) { return wire.EncodeResults(results, codecs), nil })
 		require.NoError(t, w.Start(t.Context(), "orders", "n1"))
-		topology := workercmd.SetState{Token: token, VB: 7, State: mcbp.VBucketActive}
-		seqno := func(vb uint16) (high uint64) {
-			answer := <-w.ask("orders", "n1", workercmd.ReadSeqno{VB: vb})
-			require.NoError(t, answer.Err)
-			return answer.Value.(workercmd.Seqnos).High
-		}
-		for _, goesOn := range []bool{true, false} { // agents of the last release do not
-			n1.goesOn.Store(goesOn)
-			require.NoError(t, (<-w.ask("orders", "n1", workercmd.Ahead{Command: topology, Next: workercmd.ReadSeqno{VB: 7}})).Err)
-			first := seqno(7)
-			assert.Equal(t, first, uint64(len(ids)), "it is asked once")
-			assert.True(t, strings.HasSuffix(ids[first-1], wire.NextID("")), "as the next request")
-			assert.Equal(t, first+1, seqno(7), "an answer counts once")
-		}
-		n1.goesOn.Store(true)
-		require.NoError(t, (<-w.ask("orders", "n1", workercmd.Ahead{Command: topology, Next: workercmd.ReadSeqno{VB: 7}})).Err)
-		before := uint64(len(ids))
-		require.NoError(t, (<-w.ask("orders", "n1", topology)).Err)
-		assert.Equal(t, before+1, seqno(7), "the topology was set again since")
-		require.Error(t, (<-w.ask("orders", "n1", workercmd.Ahead{
-			Command: workercmd.Takeover{Token: token, VB: 7}, Next: workercmd.ReadSeqno{VB: 7},
-		})).Err)
-		assert.Equal(t, before+2, seqno(7), "nothing comes after a failure")
+		assert.Equal(t, workercmd.Answer{Value: results}, <-w.ask("orders", "n1", workercmd.Batch{ID: 1}))
 	})
 }
 
-// The agent drops pipelined commands when the session ends, so the next session must
-// send them again.
-func TestADroppedPipelinedCommandIsSentAgainInTheNextSession(t *testing.T) {
+func TestAnAgentThatKnowsNoBatchesIsRecognised(t *testing.T) {
 	within(t, func(t *testing.T, w *world) {
-		n1, asked := w.agents["n1"], 0
-		n1.goesOn.Store(true)
-		n1.on("read_seqno", func(r wire.Request) (any, error) {
-			if asked++; asked == 1 {
-				return nil, &wire.NoSession{Session: r.Session}
-			}
-			return workercmd.Seqnos{High: 42}, nil
-		})
+		w.agents["n1"].on("batch", func(wire.Request) (any, error) { return nil, &wire.UnknownRequest{Request: "batch"} })
 		require.NoError(t, w.Start(t.Context(), "orders", "n1"))
-		topology := workercmd.SetState{Token: token, VB: 7, State: mcbp.VBucketActive}
-		require.NoError(t, (<-w.ask("orders", "n1", workercmd.Ahead{Command: topology, Next: workercmd.ReadSeqno{VB: 7}})).Err)
-		sessions := n1.now().sessions
-		assert.Equal(t, workercmd.Answer{Value: workercmd.Seqnos{High: 42}}, <-w.ask("orders", "n1", workercmd.ReadSeqno{VB: 7}))
-		assert.Equal(t, sessions, n1.now().sessions)
+		assert.ErrorIs(t, (<-w.ask("orders", "n1", workercmd.Batch{ID: 1})).Err, workercmd.ErrNoBatches)
 	})
 }
 

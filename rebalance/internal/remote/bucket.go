@@ -3,8 +3,6 @@ package remote
 import (
 	"context"
 	"encoding/json"
-	"reflect"
-	"sync"
 	"sync/atomic"
 	"time"
 
@@ -163,9 +161,6 @@ type workerProxy struct {
 	// While a request to start the bucket is in progress, p.starting is true. Asking for another
 	// start during that time sets p.again, which repeats the request afterwards.
 	starting, again bool
-	// pipelined maps a vbucket to a [pipelinedCommand]: the vbucket's next command, which was sent
-	// in advance as part of the request for the previous command.
-	pipelined sync.Map
 	// copies is the last answer to a [workercmd.Query] without document counts.
 	copies atomic.Pointer[knownAnswer]
 	// steady is true if the next query for the bucket's copies may be sent over the shared
@@ -180,17 +175,7 @@ type workerProxy struct {
 // their pendingCall until then.
 type pendingCall struct {
 	from     actors.From
-	next     workercmd.Command
 	instance string
-}
-
-// pipelinedCommand is a command that was sent to the agent ahead of time, along with the previous
-// command for the same vbucket. The agent may have executed it already. The answer is nil unless it
-// has arrived.
-type pipelinedCommand struct {
-	command      workercmd.Command
-	id, instance string
-	answer       *wire.Answer
 }
 
 // The messages of a workerProxy.
@@ -209,20 +194,16 @@ func (p *workerProxy) Init(c *actors.Context) error {
 }
 
 func (p *workerProxy) HandleCall(c *actors.Context, from actors.From, msg any) error {
-	var next workercmd.Command
-	if ahead, ok := msg.(workercmd.Ahead); ok {
-		msg, next = ahead.Command, ahead.Next
-	}
 	switch m := msg.(type) {
 	case workercmd.Change:
 		p.lastID++
-		p.pending[p.lastID] = pendingCall{from, next, p.snapshot().Instance}
+		p.pending[p.lastID] = pendingCall{from, p.snapshot().Instance}
 		p.queue.Add(p.lastID, m)
 		p.send(c)
 	case workercmd.Command:
 		instance := p.snapshot().Instance
 		c.Go(func(ctx context.Context) any {
-			p.answer(ctx, m, pendingCall{from, next, instance})
+			p.answer(ctx, m, pendingCall{from, instance})
 			return nil
 		})
 	default:
@@ -278,27 +259,6 @@ func (p *workerProxy) answer(ctx context.Context, command workercmd.Command, ask
 	asked.from.Reply(workercmd.Answer{Value: value, Err: p.publicError(err)})
 }
 
-// takePipelined checks whether a command has already been sent to the agent ahead of time, along
-// with the previous command for its vbucket. If so, it gives the request the ID that was used then,
-// so that the agent doesn't execute the command twice. It also attaches the answer, if that has
-// arrived.
-//
-// If the command that was sent ahead is a different one, takePipelined forgets it.
-func (p *workerProxy) takePipelined(command workercmd.Command, r *request) {
-	scope, vb := workercmd.ScopeOf(command)
-	if scope == workercmd.WholeBucket {
-		p.pipelined.Clear()
-	}
-	if scope != workercmd.OneVBucket {
-		return
-	}
-	found, _ := p.pipelined.LoadAndDelete(vb)
-	if pipelinedCommand, ok := found.(pipelinedCommand); ok &&
-		reflect.DeepEqual(pipelinedCommand.command, command) && pipelinedCommand.instance == r.instance {
-		r.id, r.earlyAnswer = pipelinedCommand.id, pipelinedCommand.answer
-	}
-}
-
 // timeoutMargin is added to the agent's timeout for a read-only command, to get the timeout of the
 // [workerProxy]. The proxy's caller has a longer timeout still. So the agent times out first, and
 // the caller gets the agent's specific error instead of a bare timeout.
@@ -318,15 +278,11 @@ func (p *workerProxy) command(ctx context.Context, command workercmd.Command, as
 		ctx, cancel = context.WithTimeout(ctx, limit+timeoutMargin)
 		defer cancel()
 	}
-	p.takePipelined(command, r)
-	if asked.next != nil {
-		name, args, err := wire.EncodeCommand(asked.next)
-		if err != nil {
-			return nil, err
-		}
-		r.next = &wire.Next{Name: name, Args: args}
+	if _, isBatch := command.(workercmd.Batch); isBatch {
+		r.short = len(args) <= maxShortBatch
+		return p.decodeResults(p.do(ctx, r))
 	}
-	scope, vb := workercmd.ScopeOf(command)
+	scope, _ := workercmd.ScopeOf(command)
 	r.short = scope == workercmd.OneVBucket
 	regular := command == workercmd.Command(workercmd.Query{})
 	if regular {
@@ -342,10 +298,21 @@ func (p *workerProxy) command(ctx context.Context, command workercmd.Command, as
 	if regular {
 		return p.decodeCopies(r.known)
 	}
-	if scope != workercmd.Unordered && asked.next != nil {
-		p.pipelined.Store(vb, pipelinedCommand{asked.next, wire.NextID(r.id), r.instance, r.earlyAnswer})
-	}
 	return wire.DecodeValue(command, value)
+}
+
+// decodeResults decodes the agent's reply to a [workercmd.Batch].
+func (p *workerProxy) decodeResults(value json.RawMessage, err error) (any, error) {
+	if hasErrorType[*wire.UnknownRequest](err) {
+		return nil, workercmd.ErrNoBatches
+	} else if err != nil {
+		return nil, err
+	}
+	results, err := wire.DecodeResults(value, p.Errors)
+	for i := range results {
+		results[i].Err = p.publicError(results[i].Err)
+	}
+	return results, err
 }
 
 // decodeCopies decodes the agent's reply to a query for the bucket's copies. An idle bucket gives

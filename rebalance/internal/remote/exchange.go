@@ -92,7 +92,8 @@ func (e *exchange) ask(ctx context.Context, r outgoing) (answer wire.Answer, err
 		case queue <- line:
 			queue = nil
 		case text := <-answered:
-			return decode(bytes.NewReader(text), r.Next != nil)
+			err = json.Unmarshal(text, &answer)
+			return answer, err
 		case <-e.ended:
 			return answer, io.ErrUnexpectedEOF
 		case <-ctx.Done():

@@ -39,9 +39,6 @@ var codecs = &errdata.Codecs{
 type fakeAgent struct {
 	node, instance string
 
-	// goesOn means that it executes the next request too, and answers both.
-	goesOn atomic.Bool
-
 	mu      sync.Mutex
 	network *memnet.Network
 	server  *http.Server
@@ -161,7 +158,7 @@ func (a *fakeAgent) ServeHTTP(w http.ResponseWriter, request *http.Request) {
 	_, _ = w.Write(a.answer(name, r))
 }
 
-// answer returns the answer to a request, and to the next one.
+// answer returns the answer to a request.
 func (a *fakeAgent) answer(name string, r wire.Request) []byte {
 	value, err := a.handle(name, r)
 	a.mu.Lock()
@@ -174,12 +171,6 @@ func (a *fakeAgent) answer(name string, r wire.Request) []byte {
 		answer.Value, answer.Unchanged = nil, true
 	} else if r.MaxValue > 0 && len(answer.Value) > r.MaxValue {
 		answer.Value = nil
-	}
-	if a.goesOn.Load() && err == nil && r.Next != nil {
-		next := r
-		next.ID, next.Args = wire.NextID(r.ID), r.Next.Args
-		value, err := a.handle(r.Next.Name, next)
-		return append(text(answer), text(wire.Answer{Value: text(value), Error: codecs.Encode(err), Event: answer.Event})...)
 	}
 	return text(answer)
 }

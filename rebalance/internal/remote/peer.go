@@ -38,6 +38,9 @@ const (
 	// shared stream on which heartbeats and events may have to wait behind it. It is enough for the
 	// state of 1,024 vbucket copies.
 	maxShortValue = 64 << 10
+	// maxShortBatch is the largest batch of commands that is sent over the [exchange]. It leaves
+	// room for the rest of the request within the agent's limit.
+	maxShortBatch = 48 << 10
 )
 
 // peer is a node's agent. Its [connection] maintains the session in which all requests are sent.
@@ -183,15 +186,8 @@ type request struct {
 	// unchanged value, so the reply is likely to be small, and the request may be sent over the
 	// shared [exchange].
 	steady bool
-	// r.next, if set, is the command that the caller will send after this one. It travels with this
-	// request, so that the agent can start it as soon as this one has succeeded. That saves a round
-	// trip.
-	next *wire.Next
-	// id is the request's ID, which [peer.do] normally assigns. But if the agent has already
-	// received this request as the [wire.Next] of an earlier one, the caller sets id to the ID that
-	// was used then. The caller also sets earlyAnswer if the reply has already arrived.
-	id          string
-	earlyAnswer *wire.Answer
+	// id is the request's ID, which [peer.do] assigns.
+	id string
 }
 
 // knownAnswer is an agent's last answer to a query that the manager repeats. The manager sends the
@@ -207,9 +203,7 @@ type knownAnswer struct {
 // do repeats a request until there is an answer. The agent executes the request only once, however
 // often it arrives.
 func (p *peer) do(ctx context.Context, r *request) (json.RawMessage, error) {
-	if r.id == "" {
-		r.id = p.nextID()
-	}
+	r.id = p.nextID()
 	var broken time.Time
 	for pause := minBackoff; ; pause = min(2*pause, maxBackoff) {
 		s, err := p.await(ctx, r)
@@ -223,12 +217,7 @@ func (p *peer) do(ctx context.Context, r *request) (json.RawMessage, error) {
 			return nil, &wire.AgentRestarted{Node: p.node, Was: r.instance, Is: s.Instance}
 		}
 		began := time.Now()
-		var answer wire.Answer
-		if r.earlyAnswer != nil {
-			answer, r.earlyAnswer = *r.earlyAnswer, nil
-		} else {
-			answer, err = p.post(ctx, s, r)
-		}
+		answer, err := p.post(ctx, s, r)
 		if err == nil {
 			err = p.Errors.Decode(answer.Error)
 			if !sessionEnded(err) && !p.isOutdated(s, err) {
@@ -238,7 +227,6 @@ func (p *peer) do(ctx context.Context, r *request) (json.RawMessage, error) {
 				if missing := p.events.awaitEvent(ctx, s.Instance, answer.Event); missing != nil {
 					return nil, missing
 				}
-				r.earlyAnswer = answer.Next
 				if r.known != nil && !answer.Unchanged {
 					r.known = &knownAnswer{digest: answer.Digest, value: answer.Value}
 				}
@@ -355,7 +343,7 @@ func (p *peer) call(ctx context.Context, name, bucket string, args, answer any) 
 // post makes one attempt to send a request. It only returns an error if the transport fails. An
 // error from the agent is returned inside the [wire.Answer].
 func (p *peer) post(ctx context.Context, s *session, r *request) (wire.Answer, error) {
-	request := wire.Request{ID: r.id, Next: r.next, BeginMS: r.startWithin.Milliseconds(), Bucket: r.bucket}
+	request := wire.Request{ID: r.id, BeginMS: r.startWithin.Milliseconds(), Bucket: r.bucket}
 	if r.known != nil {
 		request.Known = r.known.digest
 	}
@@ -422,22 +410,8 @@ func (p *peer) roundTrip(ctx context.Context, client *http.Client, name string, 
 		return answer, err
 	}
 	defer func() { _ = body.Close() }()
-	return decode(io.LimitReader(body, maxAnswer), r.Next != nil)
-}
-
-// decode reads the agent's reply to a request. If the request carried a follow-up command, which
-// the boolean says, the response may also contain the reply to that command. decode then returns it
-// in the field Next.
-func decode(text io.Reader, next bool) (answer wire.Answer, err error) {
-	decoder := json.NewDecoder(text)
-	if err := decoder.Decode(&answer); err != nil || !next {
-		return answer, err
-	}
-	var following wire.Answer
-	if decoder.Decode(&following) == nil && following.Error == nil { // otherwise it is requested separately
-		answer.Next = &following
-	}
-	return answer, nil
+	err = json.NewDecoder(io.LimitReader(body, maxAnswer)).Decode(&answer)
+	return answer, err
 }
 
 // open sends a request and returns the answer's body.

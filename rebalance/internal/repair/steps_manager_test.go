@@ -80,7 +80,7 @@ func (m *manager) run(ctx context.Context) bool {
 		return m.janitor(ctx, repair.Options{OnlyIfNeeded: true})
 	case "failover":
 		return m.failOver(ctx)
-	case "move", "aborted move", "set", "aborted set":
+	case "move", "aborted move":
 		return m.move(ctx, listOf(m.nodes))
 	case "graceful failover":
 		return m.move(ctx, vbmap.GracefulFailover(m.doc().Map, m.nodes)[0]) && m.failOver(ctx)
@@ -157,11 +157,7 @@ func (m *manager) move(ctx context.Context, target vbmap.Chain) bool {
 		return m.step(theStore, command{verb: "write bucket", nodes: textOf(doc.Servers), topology: textOf(target)}) == nil
 	}
 	plan, _ := move.NewPlan(0, doc.Map[0], target)
-	drive := m.drive
-	if strings.HasSuffix(m.kind, "set") {
-		drive = m.driveSet
-	}
-	if !setTarget(target) || !drive(ctx, plan) {
+	if !setTarget(target) || !m.drive(ctx, plan) {
 		return false
 	}
 	answers := map[string]workercmd.Copies{}
@@ -189,42 +185,12 @@ func (m *manager) drive(ctx context.Context, plan move.Plan) bool {
 			}
 			value, err := m.Workers.Ask(ctx, 0, "b", e.Node, e.Command)
 			effects = append(effects, machine.Answered(e.ID, value, err)...)
+		case move.Ready:
+			effects = append(effects, machine.Proceed()...)
 		case move.Commit:
 			effects = append(effects, machine.Answered(e.ID, nil, m.commit(ctx, plan))...)
 		case move.Finished:
 			return e.Failure == nil || e.Failure.Why == move.Aborted
-		}
-	}
-	return false
-}
-
-// driveSet is like drive, for a set. A new copy only reaches its disk while the set waits for its
-// next reading, so a set that doesn't wait loses writes.
-func (m *manager) driveSet(ctx context.Context, plan move.Plan) bool {
-	set := move.NewSet([]move.Plan{plan}, workercmd.Token{Epoch: m.epoch}, move.Limits{CaughtUp: 1}, move.VerifyNothing)
-	for effects := set.Begin(); len(effects) > 0; effects = effects[1:] {
-		switch e := effects[0].(type) {
-		case move.Ask:
-			if e.Node == plan.From && m.kind == "aborted set" {
-				undo, _ := set.Move(0).Abort()
-				effects = append(effects, set.Combine(0, undo)...)
-			}
-			value, err := m.Workers.Ask(ctx, 0, "b", e.Node, e.Command)
-			effects = append(effects, set.Answered(e.ID, value, err)...)
-		case move.SetTimer:
-			if node := e.Timer.Node; node != "" {
-				active := m.send(plan.From, command{verb: "query"}, true)
-				if active.status != succeeded || m.step(node, command{verb: "persist", to: active.node.high()}) != nil {
-					return false
-				}
-				effects = append(effects, set.Fired(e.Timer)...)
-			}
-		case move.Commit:
-			effects = append(effects, set.Answered(e.ID, nil, m.commit(ctx, plan))...)
-		case move.OfMove:
-			if end, ok := e.Effect.(move.Finished); ok {
-				return end.Failure == nil || end.Failure.Why == move.Aborted
-			}
 		}
 	}
 	return false
@@ -336,7 +302,11 @@ func (a workers) query(node string, c workercmd.Command) (any, error) {
 		if !r.node.admits {
 			return nil, errFailed
 		}
-		return workercmd.Seqnos{High: r.node.high()}, nil
+		seqnos := workercmd.Seqnos{High: r.node.high()}
+		if r.node.history != "" {
+			seqnos.Durable = workercmd.DurablePosition{UUID: r.node.uuid(), Prepared: r.node.preparedSeqno()}
+		}
+		return seqnos, nil
 	case workercmd.ReadHistory:
 		history := workercmd.History{High: r.node.high(), HighPrepared: r.node.preparedSeqno(), Load: r.node.incarnationID()}
 		for entry := range slices.Chunk([]byte(r.node.history), 2) {

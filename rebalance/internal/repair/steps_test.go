@@ -72,14 +72,13 @@ func scenes() (all []scenario) {
 		add("rebuild", scenario{
 			spare: "e", before: []string{last + " is cut off", "begin failover " + last}, first: operation{"move", stay + "e"},
 		})
-		// Sets are for chains without a majority, so the write has to come first.
+		// These chains have no majority, so the write has to come first.
 		alone := []string{"all confirm a write"}
 		for _, node := range listOf(chain[(replicas+1)/2:]) {
 			alone = append(alone, node+" is cut off", "begin failover "+node)
 		}
 		rebuilt := (chain[:(replicas+1)/2] + "e--")[:replicas+1]
-		add("set", scenario{spare: "e", before: alone, first: operation{"set", rebuilt}})
-		add("aborted set", scenario{spare: "e", before: alone, first: operation{"aborted set", rebuilt}})
+		add("rebuild without a majority", scenario{spare: "e", before: alone, first: operation{"move", rebuilt}})
 		add("aborted move", scenario{spare: "e", first: operation{"aborted move", "e" + chain[1:]}})
 		add("fewer replicas", scenario{first: operation{"move", stay}})
 

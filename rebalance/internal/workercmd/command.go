@@ -30,14 +30,6 @@ type Change interface {
 	UnderEpoch() uint64
 }
 
-// Ahead wraps a command, and tells the worker which command will follow it for the same vbucket.
-// This saves a round trip, because a remote agent may start Next as soon as the wrapped command has
-// succeeded. The caller must still send Next as usual, to get its result.
-type Ahead struct {
-	Command
-	Next Command
-}
-
 // Token is the fencing token of a [Change].
 type Token struct {
 	// Epoch is a number that identifies the operation that sends the change, such as a rebalance or

@@ -56,6 +56,7 @@ var Specs = []Spec{
 	{"load_files", LoadFiles{}, nil, change, OneVBucket, stateTimeout},
 	{"end_replications", EndReplications{}, nil, change, Unordered, timedByReplication},
 	{"expel", Expel{}, Expelled{}, change, Unordered, expelTimeout},
+	{"batch", Batch{}, Results{}, change, Unordered, timedByOrders},
 	{"read_seqno", ReadSeqno{}, Seqnos{}, read, OneVBucket, queryTimeout},
 	{"await_persisted", AwaitPersisted{}, Persisted{}, read, OneVBucket, timedByEngine},
 	{"read_estimate", ReadBackfill{}, Backfill{}, read, OneVBucket, queryTimeout},
@@ -68,9 +69,21 @@ var Specs = []Spec{
 
 // SpecOf returns the entry for c in [Specs]. If there is none, the result's Name is empty.
 func SpecOf(c Command) Spec {
-	for _, spec := range Specs {
-		if reflect.TypeOf(spec.Command) == reflect.TypeOf(c) {
-			return spec
+	return findSpec(func(s *Spec) bool { return reflect.TypeOf(s.Command) == reflect.TypeOf(c) })
+}
+
+// SpecNamed is like [SpecOf] for the name of a command.
+func SpecNamed(name string) Spec { return findSpec(func(s *Spec) bool { return s.Name == name }) }
+
+// SpecAnswering is like [SpecOf] for the first command whose answer has the given value's type.
+func SpecAnswering(value any) Spec {
+	return findSpec(func(s *Spec) bool { return reflect.TypeOf(s.Answer) == reflect.TypeOf(value) })
+}
+
+func findSpec(matches func(*Spec) bool) Spec {
+	for i := range Specs {
+		if matches(&Specs[i]) {
+			return Specs[i]
 		}
 	}
 	return Spec{}
@@ -108,6 +121,7 @@ func (l Limits) Timeout(c Command) time.Duration {
 
 func timedByReplication(Limits, Command) time.Duration { return 0 }
 func timedByEngine(Limits, Command) time.Duration      { return 0 }
+func timedByOrders(Limits, Command) time.Duration      { return 0 }
 func stateTimeout(l Limits, _ Command) time.Duration   { return l.State }
 func queryTimeout(l Limits, _ Command) time.Duration   { return l.Query }
 func prepareTimeout(l Limits, _ Command) time.Duration { return l.Replication.PrepareTime() }

@@ -12,10 +12,10 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// Every type in command.go and files.go with a String method is a command.
+// Every type in these files with a String method is a command.
 func TestEveryCommandHasASpec(t *testing.T) {
 	var declared, listed []string
-	for _, name := range []string{"command.go", "files.go"} {
+	for _, name := range []string{"command.go", "files.go", "batch.go"} {
 		file, err := parser.ParseFile(token.NewFileSet(), name, nil, 0)
 		require.NoError(t, err)
 		for _, declaration := range file.Decls {

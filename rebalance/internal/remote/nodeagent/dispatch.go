@@ -135,6 +135,9 @@ func (s *server) find(name string, r *wire.Request) (work, error) {
 					return nil, err
 				}
 				answer, _ := value.(workercmd.Answer)
+				if results, ok := answer.Value.(workercmd.Results); ok {
+					return wire.EncodeResults(results, s.Errors), nil
+				}
 				copies, ok := answer.Value.(workercmd.Copies)
 				if !ok || answer.Err != nil {
 					return answer.Value, answer.Err
@@ -178,7 +181,7 @@ func (s *server) answer(ctx context.Context, name string, r *wire.Request, addr 
 		return s.encode(nil, err)
 	}
 	if !w.changes {
-		return s.withNext(ctx, r, s.runQuery(ctx, r, w))
+		return s.runQuery(ctx, r, w)
 	}
 	one, err := s.order(name, r, w, s.Clock.Now()) //nolint:contextcheck // a change outlives the connection
 	if err != nil {
@@ -186,55 +189,10 @@ func (s *server) answer(ctx context.Context, name string, r *wire.Request, addr 
 	}
 	select {
 	case <-one.done:
-		return s.withNext(ctx, r, one.answer)
+		return one.answer
 	case <-ctx.Done():
 		return nil
 	}
-}
-
-// beginNext is called when the request r has succeeded. It starts the follow-up command that the
-// manager has sent in advance in r.Next, if there is one.
-//
-// It ignores any error in starting the follow-up. The manager later sends that command as a request
-// of its own, and gets the error then.
-func (s *server) beginNext(r *wire.Request) {
-	if r.Next == nil || r.ID == "" {
-		return
-	}
-	next := *r
-	next.ID = wire.NextID(r.ID)
-	next.Args = r.Next.Args
-	next.Next = nil
-	if w, err := s.find(r.Next.Name, &next); err == nil {
-		_, _ = s.order(r.Next.Name, &next, w, s.Clock.Now())
-	}
-}
-
-// nextTimeout is how long the agent holds back the answer to a request while the request's
-// follow-up command, [wire.Request].Next, is running. If the follow-up finishes in time, both
-// answers are sent together, which saves a round trip.
-const nextTimeout = 50 * time.Millisecond
-
-// withNext saves the manager a round trip if a request came with a follow-up command. If that
-// command has been started, withNext waits up to nextTimeout for it to finish, and appends its
-// reply to the reply to the request.
-func (s *server) withNext(ctx context.Context, r *wire.Request, answer []byte) []byte {
-	if r.Next == nil || answer == nil {
-		return answer
-	}
-	s.mu.Lock()
-	next := s.orders.find(orderID{r.Manager, wire.NextID(r.ID)})
-	s.mu.Unlock()
-	if next == nil {
-		return answer
-	}
-	select {
-	case <-next.done:
-		return slices.Concat(answer, next.answer)
-	case <-time.After(nextTimeout):
-	case <-ctx.Done():
-	}
-	return answer
 }
 
 // runQuery executes a request that changes nothing. The request is cancelled when its
@@ -249,9 +207,6 @@ func (s *server) runQuery(ctx context.Context, r *wire.Request, w work) []byte {
 	value, err := s.runRecovering(ctx, w.begin())
 	if ctx.Err() != nil {
 		return nil
-	}
-	if err == nil {
-		s.beginNext(r) //nolint:contextcheck // a change outlives the connection
 	}
 	answer := s.result(value, err)
 	shorten(&answer, r)
@@ -306,9 +261,6 @@ func (s *server) order(name string, r *wire.Request, w work, arrived time.Time) 
 			ctx = led
 		}
 		value, err := s.runRecovering(ctx, outcome)
-		if err == nil {
-			s.beginNext(r)
-		}
 		s.end(one, r, value, err, errors.Is(err, dcp.ErrSuspended) || (err != nil && ctx.Err() != nil))
 		return nil
 	}, func(crash error) { task.Report(s.Log, crash) })

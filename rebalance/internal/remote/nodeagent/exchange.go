@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"net/http"
+	"slices"
 	"sync"
 	"time"
 
@@ -26,10 +27,10 @@ const (
 	linger = 5 * time.Millisecond
 )
 
-// takeover is the name of the request for a vbucket takeover. The agent sends the reply to it at
-// once, instead of batching it with other replies, because clients can't use the vbucket until the
-// manager has published the new active.
-var takeover = workercmd.SpecOf(workercmd.Takeover{}).Name
+// urgent has the names of the requests whose replies don't wait for other replies. After a takeover,
+// clients can't use the vbucket until the manager has published the new active. A batch has already
+// waited for its own results.
+var urgent = []string{workercmd.SpecOf(workercmd.Takeover{}).Name, workercmd.SpecOf(workercmd.Batch{}).Name}
 
 // exchange answers a [wire.ExchangeRequest].
 func (s *server) exchange(ctx context.Context, w http.ResponseWriter, r *http.Request) {
@@ -58,7 +59,7 @@ func (s *server) exchange(ctx context.Context, w http.ResponseWriter, r *http.Re
 			orders.Go(func() error {
 				stack.Grow()
 				answer := s.answer(ctx, order.Name, &order.Request, r.RemoteAddr)
-				answers.add(ctx, fmt.Appendf(nil, "%s %s\n", order.ID, answer), order.Name == takeover)
+				answers.add(ctx, fmt.Appendf(nil, "%s %s\n", order.ID, answer), slices.Contains(urgent, order.Name))
 				return nil
 			})
 		}
@@ -100,7 +101,7 @@ func (o *outbox) expect() {
 
 // add queues the answer to a request. The queue is sent at once if this answer is urgent, or if all
 // requests have now been answered. Otherwise it waits for further answers, for at most [linger].
-func (o *outbox) add(ctx context.Context, answer []byte, urgent bool) {
+func (o *outbox) add(ctx context.Context, answer []byte, isUrgent bool) {
 	select {
 	case o.answers <- answer:
 	case <-ctx.Done():
@@ -109,7 +110,7 @@ func (o *outbox) add(ctx context.Context, answer []byte, urgent bool) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	o.open--
-	if o.open == 0 || urgent {
+	if o.open == 0 || isUrgent {
 		o.signal()
 	} else if o.timer == nil {
 		o.timer = time.AfterFunc(linger, o.signal)

@@ -326,35 +326,6 @@ func TestARepeatedRequestIsExecutedOnce(t *testing.T) {
 	})
 }
 
-func TestTheNextRequestBeginsWhenTheFirstHasSucceeded(t *testing.T) {
-	withAgent(t, "", func(t *testing.T, a *testAgent) {
-		m := a.manager("m1", 1)
-		m.leads(3)
-		with := func(id string, first, next workercmd.Command) <-chan error {
-			name, args, err := wire.EncodeCommand(next)
-			require.NoError(t, err)
-			m.request.Next = &wire.Next{Name: name, Args: args}
-			defer func() { m.request.Next = nil }()
-			return m.later(id, first)
-		}
-		require.NoError(t, <-with("x", activate(3, 7), activate(3, 8)))
-		assert.Equal(t, []string{"7 active", "8 active"}, a.engine.receivedCommands())
-		require.NoError(t, m.commandAs(wire.NextID("x"), activate(3, 8)))
-		assert.Len(t, a.engine.receivedCommands(), 2, "it is carried out once")
-
-		require.ErrorAs(t, <-with("y", activate(2, 7), activate(3, 8)), new(*dcp.StaleEpoch))
-		assert.Len(t, a.engine.receivedCommands(), 2, "the first has failed")
-
-		slow := make(chan struct{})
-		a.engine.slow[9] = slow
-		require.NoError(t, <-with("z", activate(3, 7), activate(3, 9)), "the first answer does not wait for long")
-		next := m.later(wire.NextID("z"), activate(3, 9))
-		close(slow)
-		require.NoError(t, <-next)
-		assert.Equal(t, []string{"7 active", "9 active"}, a.engine.receivedCommands()[2:])
-	})
-}
-
 func TestCommandsOfAReplacedManagerAreRefused(t *testing.T) {
 	withAgent(t, filepath.Join(t.TempDir(), "agent.state"), func(t *testing.T, a *testAgent) {
 		old, next := a.manager("m1", 1), a.manager("m2", 2)

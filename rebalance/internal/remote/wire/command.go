@@ -13,25 +13,30 @@ func EncodeCommand(c workercmd.Command) (name string, args json.RawMessage, err 
 	if name = workercmd.SpecOf(c).Name; name == "" {
 		return "", nil, fmt.Errorf("%T is not a command that can be sent to an agent", c)
 	}
-	args, err = json.Marshal(c)
+	if b, isBatch := c.(workercmd.Batch); isBatch {
+		args, err = json.Marshal(packBatch(b))
+	} else {
+		args, err = json.Marshal(c)
+	}
 	return name, args, err
 }
 
 // DecodeCommand is the reverse of [EncodeCommand]. ok is false if the request is not a command.
 func DecodeCommand(name string, args json.RawMessage) (c workercmd.Command, ok bool, err error) {
-	for _, known := range workercmd.Specs {
-		if known.Name == name {
-			value, err := decodeAs(known.Command, args)
-			if err != nil {
-				return nil, true, err
-			}
-			return value.(workercmd.Command), true, nil
-		}
+	like := workercmd.SpecNamed(name).Command
+	switch {
+	case like == nil:
+		return nil, false, nil
+	case name == batchName:
+		c, err = decodeBatch(args)
+		return c, true, err
 	}
-	return nil, false, nil
+	value, err := decodeAs(like, args)
+	c, _ = value.(workercmd.Command)
+	return c, true, err
 }
 
-// DecodeValue decodes the answer to a command.
+// DecodeValue decodes the answer to a command other than a batch: see [DecodeResults].
 func DecodeValue(c workercmd.Command, value json.RawMessage) (any, error) {
 	if _, query := c.(workercmd.Query); query {
 		packed, err := decodeAs(packedCopies{}, value)

@@ -41,10 +41,6 @@ type Request struct {
 	// Bucket is the bucket that a command is for.
 	Bucket string          `json:"bucket,omitempty"`
 	Args   json.RawMessage `json:"args,omitempty"`
-	// Next is a follow-up command, which is sent in advance to save a round trip. The agent starts
-	// it if this request succeeds, under the ID that [NextID] derives from this request's ID. If it
-	// finishes quickly, both answers are returned together.
-	Next *Next `json:"next,omitempty"`
 	// Attachment follows the JSON and an [AttachmentMark]. See [Detachable].
 	Attachment []byte `json:"-"`
 }
@@ -69,16 +65,6 @@ type Order struct {
 	Request
 }
 
-// Next is a follow-up command that is sent in advance, as part of the preceding [Request].
-type Next struct {
-	Name string          `json:"name"`
-	Args json.RawMessage `json:"args,omitempty"`
-}
-
-// NextID returns the ID of the follow-up command ([Next]) that is sent along with the request with
-// the given ID.
-func NextID(id string) string { return id + "+" }
-
 // Answer is the body of every answer.
 type Answer struct {
 	Value json.RawMessage `json:"value,omitempty"`
@@ -96,9 +82,6 @@ type Answer struct {
 	// agent started, as in [Report]. Managers rate-limit this traffic, so they need the figure more
 	// often than once per heartbeat.
 	Carried uint64 `json:"carried,omitempty"`
-	// Next is the answer to the follow-up command that was sent along with the request, in
-	// [Request].Next. It is nil unless that answer has arrived together with this one.
-	Next *Answer `json:"-"`
 }
 
 // Term is a manager's term as leader. Later terms are higher.

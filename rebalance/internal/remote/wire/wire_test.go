@@ -29,6 +29,10 @@ func TestCommandsRoundTrip(t *testing.T) {
 	names := map[string]bool{}
 	for _, known := range workercmd.Specs {
 		sent := wiretest.Of(known.Name, known.Command).Example.(workercmd.Command)
+		if b, isBatch := sent.(workercmd.Batch); isBatch {
+			b.Orders = []workercmd.Order{{Command: workercmd.ReadSeqno{VB: 7}}, {Command: workercmd.DeleteCopy{VB: 8}, Follows: true}}
+			sent, known.Answer = b, nil // package remote tests its results
+		}
 		name, args, err := EncodeCommand(sent)
 		require.NoError(t, err)
 		assert.False(t, names[name], "%s is there twice", name)
@@ -50,6 +54,13 @@ func TestCommandsRoundTrip(t *testing.T) {
 	assert.False(t, ok)
 }
 
+func TestABatchOnlyHoldsPlainCommands(t *testing.T) {
+	for _, name := range []string{"batch", "from the future"} {
+		_, _, err := DecodeCommand("batch", []byte(`{"orders":[{"name":"`+name+`","args":{}}]}`))
+		assert.ErrorContains(t, err, name)
+	}
+}
+
 func TestEventsRoundTrip(t *testing.T) {
 	at := time.Date(2026, 1, 2, 3, 4, 5, 6, time.UTC)
 	link := dcp.Replication{Bucket: "orders", Producer: "n0", Consumer: "n1", Conn: 2}
@@ -67,6 +78,7 @@ func TestEventsRoundTrip(t *testing.T) {
 			Bucket: "orders", Node: "n1",
 			VB: 1, State: mcbp.VBucketActive, Topology: [][]string{{"n1", ""}}, At: at,
 		},
+		StopAsked{At: at},
 		supervisor.Event{At: at, Kind: supervisor.ChildExited, Supervisor: "orders on n1", ID: "agent", Incarnation: 2, Reason: crash},
 		supervisor.Event{At: at, Kind: supervisor.ChildStarted, Supervisor: link.Supervisor(), ID: dcp.ReplicatorID, Tag: link},
 	} {
