@@ -111,7 +111,7 @@ func beginMove(c *actors.Context, env moveEnv, plan move.Plan, machine *move.Mac
 	m := &runningMove{
 		moveEnv: env, plan: plan, machine: machine, timers: timers{},
 		log:            env.Log.With("part", "move", "bucket", env.bucket, "vb", plan.VB, "epoch", env.token.Epoch),
-		releaseVBucket: untilEnd(c.Ctx(), env.Compactor.Hold(env.bucket, plan.VB)),
+		releaseVBucket: env.Compactor.Hold(c.Ctx(), env.bucket, plan.VB),
 	}
 	m.log.Debug("move_started", "producer", plan.From, "consumer", plan.Destination(), "old", plan.Old, "new", plan.New)
 	return m
@@ -162,7 +162,7 @@ func (m *runningMove) apply(c *actors.Context, effect move.Effect) (finished boo
 		c.Send(m.parent, backfillDone{m.plan.VB})
 	case move.AwaitsDisk:
 		if m.releaseNodes == nil {
-			m.releaseNodes = untilEnd(c.Ctx(), m.Compactor.HoldNodes(m.plan.Persisting()))
+			m.releaseNodes = m.Compactor.HoldNodes(c.Ctx(), m.plan.Persisting())
 		}
 		c.Send(m.parent, moveAwaitsDisk{m.plan.VB})
 	case move.Ready:

@@ -1,7 +1,6 @@
 package rebalancer
 
 import (
-	"context"
 	"maps"
 	"slices"
 	"time"
@@ -151,15 +150,4 @@ func responseOf(r actors.Response) (id int, value any, err error) {
 		results[i].Err = nodes.PublicError(results[i].Err)
 	}
 	return id, answer.Value, nodes.PublicError(answer.Err)
-}
-
-// untilEnd makes sure that release is called when ctx ends, even if the process is killed. Calling
-// the result calls it earlier.
-func untilEnd(ctx context.Context, release func()) (releaseNow func()) {
-	stop := context.AfterFunc(ctx, release)
-	return func() {
-		if stop() {
-			release()
-		}
-	}
 }
