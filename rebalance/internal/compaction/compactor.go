@@ -316,8 +316,8 @@ func (p *process) compact(ctx context.Context, f compactFile, purges purges) end
 		e.before, e.after = result.Before, result.After
 		return err
 	})
-	if errors.Is(e.err, mcbp.StatusNotMyVBucket) || (e.err != nil && p.holds.has(held{bucket: f.Bucket, vb: f.VB})) { // a move has deleted the copy
-		e.skipped, e.err = true, nil
+	if errors.Is(e.err, mcbp.StatusNotMyVBucket) || (e.err != nil && p.holds.has(held{bucket: f.Bucket, vb: f.VB})) {
+		e.skipped, e.err = true, nil // a move has deleted the copy
 	}
 	return e
 }

@@ -42,8 +42,8 @@ type diskWait struct {
 //
 //   - The barrier has the one from the step "persist". It is renewed every 10 s, so that no copy
 //     is dropped or failed over while it alone has an older plain write on its disk.
-//   - After [Mover.ShareWait], a move that only reorders a chain has the one that was passed to that
-//     call. The disks can then persist the writes for all such moves at once.
+//   - After [Mover.ShareWait], a move that only reorders a chain has the one that was passed to
+//     that call. The disks can then persist the writes for all such moves at once.
 func (m *Machine) seqnoToPersist(now workercmd.Seqnos) uint64 {
 	readings := []workercmd.Seqnos{m.recent}
 	if was := m.plan.earlier; m.plan.isSwap() && was.State == mcbp.VBucketActive {

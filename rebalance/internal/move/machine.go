@@ -185,7 +185,8 @@ type Machine struct {
 	// These fields let the barrier wait for less: see [Machine.seqnoToPersist].
 	//
 	//   - recent is an answer of the old active in the step "persist". It is zero once that answer
-	//     is too old, until a probe brings a new one. probes counts the probes, which measure its age.
+	//     is too old, until a probe brings a new one. probes counts the probes, which measure its
+	//     age.
 	//   - awaited is the seqno that the step has waited for, or nil if it has left that to the
 	//     barrier.
 	recent  workercmd.Seqnos
@@ -536,8 +537,8 @@ func (m *Machine) Abort() ([]Effect, bool) {
 	}
 	m.aborted, m.abortedAt = true, m.step()
 	m.steps, m.at = steps, -1
-	// There is no need to wait for the move's outstanding commands. The [Set] keeps the changes to a
-	// copy in order, so those changes complete before the ones that undo them.
+	// There is no need to wait for the move's outstanding commands. The [Set] keeps the changes to
+	// a copy in order, so those changes complete before the ones that undo them.
 	return m.advance(), true
 }
 

@@ -81,9 +81,9 @@ func NewMover(plans []Plan, limits schedule.Limits) *Mover {
 // movesPerNode is the default of [schedule.Limits].MovesPerNode.
 const movesPerNode = 512
 
-// withParked sets the limit on moves per node to [movesPerNode], unless the user has set one. Package
-// schedule counts even the moves that are only waiting for a disk, so with its low default they
-// would keep new moves from starting.
+// withParked sets the limit on moves per node to [movesPerNode], unless the user has set one.
+// Package schedule counts even the moves that are only waiting for a disk, so with its low default
+// they would keep new moves from starting.
 func withParked(l schedule.Limits) schedule.Limits {
 	if l.MovesPerNode <= 0 {
 		l.MovesPerNode = movesPerNode

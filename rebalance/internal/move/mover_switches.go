@@ -11,8 +11,8 @@ const (
 	// takeoversPerNode is the most takeovers that a node takes part in at a time, because they slow
 	// each other down.
 	takeoversPerNode = 8
-	// othersPerTakeover is how many moves that keep their active may switch for each takeover that a
-	// group may have. More would lengthen the pauses of the takeovers.
+	// othersPerTakeover is how many moves that keep their active may switch for each takeover that
+	// a group may have. More would lengthen the pauses of the takeovers.
 	othersPerTakeover = 3
 	// groupPatience is how long a group waits for more moves, and for the stragglers of the
 	// previous group.

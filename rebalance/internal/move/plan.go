@@ -50,7 +50,7 @@ type Plan struct {
 	// [cluster.StepPersist].
 	//
 	// The field earlier is the old active's state as passed to [Mover.ShareWait], or zero. It lets
-	// the move wait for an older seqno to be persisted: see [Plan.seqnoToPersist].
+	// the move wait for an older seqno to be persisted: see [Machine.seqnoToPersist].
 	urgent  bool
 	earlier workercmd.Copy
 }

@@ -580,7 +580,7 @@ func inEachScene(t *testing.T, explore func(t *testing.T, x *explorer)) {
 // a single fault.
 //
 // This test tries every story with one durable write, one touch before an admission, two operations
-// and up to two faults, from 22 scenes with up to three replicas (-steps.faults 2 -steps.replicas
+// and up to two faults, from 21 scenes with up to three replicas (-steps.faults 2 -steps.replicas
 // 3). A fault may fall between any two commands or writes to the store. It takes concurrent
 // commands in one order, and makes its write at the last moment at which the same copies can
 // confirm it.

@@ -27,9 +27,9 @@ const (
 	linger = 5 * time.Millisecond
 )
 
-// urgent has the names of the requests whose replies don't wait for other replies. After a takeover,
-// clients can't use the vbucket until the manager has published the new active. A batch has already
-// waited for its own results.
+// urgent has the names of the requests whose replies don't wait for other replies. After a
+// takeover, clients can't use the vbucket until the manager has published the new active. A batch
+// has already waited for its own results.
 var urgent = []string{workercmd.SpecOf(workercmd.Takeover{}).Name, workercmd.SpecOf(workercmd.Batch{}).Name}
 
 // exchange answers a [wire.ExchangeRequest].

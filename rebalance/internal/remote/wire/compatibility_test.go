@@ -49,7 +49,8 @@ func TestMessagesOfOlderReleasesCanBeDecoded(t *testing.T) {
 	}
 	for _, c := range workercmd.Specs {
 		if c.Name == batchName {
-			messages = append(messages, wiretest.Of(c.Name, batch[json.RawMessage]{}), wiretest.Of(c.Name+"_answer", []Result[json.RawMessage]{}))
+			messages = append(messages,
+				wiretest.Of(c.Name, batch[json.RawMessage]{}), wiretest.Of(c.Name+"_answer", []Result[json.RawMessage]{}))
 			continue
 		}
 		messages = append(messages, wiretest.Of(c.Name, c.Command))

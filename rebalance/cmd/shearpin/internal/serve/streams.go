@@ -65,8 +65,8 @@ func newFollower(run *rebalance.Run) *follower {
 	return &follower{run: run, changed: make(chan struct{})}
 }
 
-// pausePerMove spaces the updates of a rebalance's progress out. Each lists all moves in flight, and
-// hundreds of those would take the CPU time that the engines need to finish them.
+// pausePerMove spaces the updates of a rebalance's progress out. Each lists all moves in flight,
+// and hundreds of those would take the CPU time that the engines need to finish them.
 const pausePerMove = 4 * time.Millisecond
 
 // watch follows the rebalance until the rebalance or ctx has ended. lost reports whether the
