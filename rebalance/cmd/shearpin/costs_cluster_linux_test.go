@@ -7,6 +7,7 @@ import (
 	"crypto/tls"
 	"crypto/x509"
 	"encoding/json"
+	"flag"
 	"fmt"
 	"io"
 	"math/rand/v2"
@@ -42,6 +43,8 @@ const (
 	timedVBuckets    = "64"
 )
 
+var timedNodes = flag.Int("costs.nodes", 4, "the nodes in BenchmarkEveryFeature, including the spare one")
+
 // timedCluster is a cluster as "init --host" writes it, moved to loopback. Each part is a process.
 type timedCluster struct {
 	b     *testing.B
@@ -65,12 +68,12 @@ func startTimedCluster(b *testing.B, scale int) *timedCluster {
 		require.NoError(b, err)
 		_, c.ports[port], _ = net.SplitHostPort(addr)
 	}
-	layOut := []string{"init", "--managers=1", "--bucket=b0", "--replicas=1", "--quota=256MiB", "--folder=."}
-	for n := range 4 {
+	layOut := []string{"init", "--managers=1", "--bucket=b0", "--replicas=2", "--quota=256MiB", "--folder=."}
+	for n := range *timedNodes {
 		layOut = append(layOut, fmt.Sprintf("--host=n%d=127.0.0.%d", n, n+1))
 	}
 	c.command(dir, append(layOut, "--daemon="+cmp.Or(os.Getenv("SHEARPIN_ENGINE"), "embedded"))...)
-	for n := range 4 {
+	for n := range *timedNodes {
 		c.relocate(n, "agent.yaml")
 		c.engines = append(c.engines, c.start(n, "engine", "agent.yaml"))
 		c.managing = append(c.managing, c.start(n, "agent", "agent.yaml"))
@@ -137,7 +140,7 @@ func (c *timedCluster) fill() {
 	do := func(format string, args ...any) { c.perform(strings.Fields(fmt.Sprintf(format, args...))) }
 	do("shearpin wait --healthy")
 	for i := 1; i < c.scale; i++ {
-		do("shearpin buckets create b%d --vbuckets %s --replicas 1 --quota 100MiB", i, timedVBuckets)
+		do("shearpin buckets create b%d --vbuckets %s --replicas 2 --quota 100MiB", i, timedVBuckets)
 	}
 	do("shearpin wait --healthy")
 	random := seeds.Rand()
@@ -181,6 +184,12 @@ func (c *timedCluster) variable(name string) (value string) {
 		for n := range usualHosts * c.scale {
 			value += fmt.Sprint(" --agent=h", n)
 		}
+	case "NODES":
+		var names []string
+		for n := range *timedNodes {
+			names = append(names, fmt.Sprint("n", n))
+		}
+		return strings.Join(names, ",")
 	case "SPARE":
 		return fmt.Sprintf("n3=127.0.0.4:%s --agent=127.0.0.4:%s --system-port=%s", c.ports["11207"], c.ports["11220"], c.ports["11206"])
 	case "ACCOUNTS":
