@@ -22,17 +22,19 @@ func TestBrokenStreamAbortsMoveSetAndReportsCause(t *testing.T) {
 	} {
 		t.Run(kind.String(), func(t *testing.T) {
 			clustertest.InVirtualTime(t, func(t *testing.T) {
-				faults := fault.New(fault.Options{Kind: kind, VB: fault.AnyVBucket, Log: clustertest.Log()})
-				w := clustertest.NewWith(t, 3, 3, clustertest.Orders, func(o *kvnode.Options) { o.Hooks = faults.For(o.Name) })
+				// The first moves only show the size of a vbucket, so the fault has to hit a later one.
+				bucket := rebalance.BucketConfig{Name: "orders", VBuckets: 64, Replicas: 1}
+				faults := fault.New(fault.Options{Kind: kind, VB: 40, Log: clustertest.Log()})
+				w := clustertest.NewWith(t, 3, 3, bucket, func(o *kvnode.Options) { o.Hooks = faults.For(o.Name) })
 				written := w.Write(100, "first ")
 				w.RequireClean()
+				require.Contains(t, w.Map()[40], "n2")
 				w.FailOver("n2")
 				faults.Arm()
 
 				report := w.Rebalance(rebalance.Request{})
 				require.Equal(t, rebalance.Failed, report.Outcome)
-				assert.Greater(t, len(report.Buckets[0].VBuckets), 8, "only a set starts so many moves at once")
-				assert.Zero(t, report.Moves)
+				assert.Greater(t, len(report.Buckets[0].VBuckets)-report.Moves, 8, "only a wave has so many moves in flight")
 				record, _ := faults.Record()
 				assert.Contains(t, report.Cause[1], "move of vb ")
 				if kind != fault.UnknownOpaque {
