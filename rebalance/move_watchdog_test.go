@@ -2,9 +2,9 @@ package rebalance
 
 import (
 	"context"
+	"fmt"
 	"slices"
 	"strings"
-	"fmt"
 	"testing"
 	"time"
 
