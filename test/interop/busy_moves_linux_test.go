@@ -38,9 +38,10 @@ func (t *measurement) busyReboot(buckets, replicas int) map[string]float64 {
 	return costs
 }
 
-// busyGrowth measures a rebalance to four nodes, and a graceful failover of the new one.
+// busyGrowth measures a rebalance to four nodes with two replicas, and a graceful failover of the
+// new node.
 func (t *measurement) busyGrowth() map[string]float64 {
-	defer t.startBusy(1, 1)()
+	defer t.startBusy(1, 2)()
 	t.addFourthNode()
 	t.must("wait", "--healthy")
 	costs := map[string]float64{}
