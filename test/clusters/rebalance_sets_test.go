@@ -22,7 +22,7 @@ func TestBrokenStreamAbortsMoveSetAndReportsCause(t *testing.T) {
 	} {
 		t.Run(kind.String(), func(t *testing.T) {
 			clustertest.InVirtualTime(t, func(t *testing.T) {
-				// The first moves only show the size of a vbucket, so the fault has to hit a later one.
+				// The first moves only show the size of a vbucket, so the fault hits a later one.
 				bucket := rebalance.BucketConfig{Name: "orders", VBuckets: 64, Replicas: 1}
 				faults := fault.New(fault.Options{Kind: kind, VB: 40, Log: clustertest.Log()})
 				w := clustertest.NewWith(t, 3, 3, bucket, func(o *kvnode.Options) { o.Hooks = faults.For(o.Name) })
