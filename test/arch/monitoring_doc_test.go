@@ -4,8 +4,6 @@ import (
 	"context"
 	"log/slog"
 	"maps"
-	"os"
-	"path/filepath"
 	"regexp"
 	"strings"
 	"testing"
@@ -43,18 +41,16 @@ func (r metricRecorder) Register(c prometheus.Collector) error {
 	return r.Registerer.Register(c)
 }
 
-var metricName = regexp.MustCompile("^ `(shearpin_[a-z_]+)` $")
+var metricName = regexp.MustCompile("`(shearpin_[a-z_]+)(?:{([a-z_,]+)})?`")
 
 // The table in docs/monitoring.md has exactly the registered metrics.
 func TestMonitoringListsTheMetrics(t *testing.T) {
-	page, err := os.ReadFile(filepath.Join(root, "docs", "monitoring.md"))
-	require.NoError(t, err)
+	_, table, found := strings.Cut(readDoc(t, "docs/monitoring.md"), "\n| Subject | Metrics |\n")
+	require.True(t, found, "the table is missing")
+	table, _, _ = strings.Cut(table, "\n\n")
 	documented := map[string]string{}
-	for line := range strings.Lines(string(page)) {
-		cells := strings.Split(line, "|")
-		if name := metricName.FindStringSubmatch(cells[min(1, len(cells)-1)]); name != nil {
-			documented[name[1]] = strings.ReplaceAll(strings.TrimSpace(cells[2]), " ", "")
-		}
+	for _, metric := range metricName.FindAllStringSubmatch(table, -1) {
+		documented[metric[1]] = metric[2]
 	}
 
 	registered := metricRecorder{Registerer: prometheus.NewRegistry(), names: map[string]string{}}

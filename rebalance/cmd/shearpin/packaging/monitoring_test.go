@@ -70,9 +70,9 @@ func TestTheQueriesOfTheDashboardAreValid(t *testing.T) {
 // test/arch compares the manual's table with the code.
 func TestOnlyMetricsThatExistAreUsed(t *testing.T) {
 	labels := map[string]string{}
-	for _, row := range regexp.MustCompile("(?m)^\\| `(shearpin_\\w+)` \\|([^|]*)\\|").FindAllStringSubmatch(read(t,
-		top+"docs/monitoring.md"), -1) {
-		labels[row[1]] = row[2] + " job instance le"
+	listed := regexp.MustCompile("`(shearpin_\\w+)(?:{([\\w,]+)})?`")
+	for _, found := range listed.FindAllStringSubmatch(read(t, top+"docs/monitoring.md"), -1) {
+		labels[found[1]] += found[2] + " job instance le "
 	}
 	metric, label := regexp.MustCompile(`shearpin_\w+`),
 		regexp.MustCompile(`\$labels\.(\w+)|(\w+)(?:=|!=|=~|!~)"|(?:by|without) \(([^)]*)\)`)
