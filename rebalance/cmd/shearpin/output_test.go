@@ -172,6 +172,6 @@ func TestAHandoverSucceedsAlthoughNobodyReadsItsOutput(t *testing.T) {
 	call, _ := startWithoutReader(t, dir, "engine --hand-over --no-certain", true)
 	agent := handover.NewRelay(dir)
 	require.Eventually(t, func() bool { return agent.Mark().ID != "" }, within, slow)
-	require.NoError(t, agent.Deliver(handover.Answer{ID: agent.Mark().ID, Kind: handover.Permission, Final: true}))
+	require.NoError(t, agent.Deliver(handover.Answer{ID: agent.Mark().ID, Final: true}))
 	assert.NoError(t, call.Wait())
 }

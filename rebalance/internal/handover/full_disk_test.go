@@ -85,7 +85,7 @@ func TestPermissionArrivesAlthoughTheDiskHasFilledUp(t *testing.T) {
 		result := askAs(t.Context(), Permission, caller)
 		caller.refuses.Store(true)
 		agent.refuses.Store(true)
-		answer := Answer{ID: r.Mark().ID, Kind: Permission, Queued: strings.Repeat("a long reason ", 20)}
+		answer := Answer{ID: r.Mark().ID, Queued: strings.Repeat("a long reason ", 20)}
 		require.NoError(t, r.Deliver(answer))
 		actortest.Elapse(2 * maxSilence)
 		require.Empty(t, result)
@@ -108,7 +108,7 @@ func TestAHandoverNeedsNoRoomOnTheDisk(t *testing.T) {
 			result := askAs(t.Context(), kind, caller)
 			require.NotEmpty(t, r.Mark().ID)
 			require.Equal(t, kind, r.Mark().Kind)
-			answer := Answer{ID: r.Mark().ID, Kind: kind, Final: true, CannotFlush: true, IsExpendable: kind == Certain}
+			answer := Answer{ID: r.Mark().ID, Final: true, CannotFlush: true, IsExpendable: kind == Certain}
 			require.NoError(t, r.Deliver(answer))
 			require.NoError(t, <-result)
 			assert.Equal(t, kind == Certain, caller.ShouldKill())

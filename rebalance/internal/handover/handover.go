@@ -57,8 +57,6 @@ type Answer struct {
 	// Moved counts the actives that this leader has moved off the node. Managers and agents with
 	// release 1.4 leave it out, so a call through them keeps its first deadline.
 	Moved int `json:"moved,omitempty"`
-	// Kind repeats the [Kind] of the request to stop. No caller depends on it.
-	Kind Kind `json:"kind,omitempty"`
 }
 
 // delivery is an answer as it is kept in a mailbox. The field At is when the agent delivered the

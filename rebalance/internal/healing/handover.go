@@ -75,7 +75,7 @@ func (p *process) serveStops(c *actors.Context, d *decision) {
 		})
 	}
 	for name, progress := range p.memory.stops {
-		a := handover.Answer{ID: progress.id, Kind: progress.kind, Moved: progress.moved}
+		a := handover.Answer{ID: progress.id, Moved: progress.moved}
 		if why := d.queued[name]; why != nil {
 			progress.err, a.Queued = why, why.Error()
 		}
@@ -100,10 +100,7 @@ func (s *Service) answer(ctx context.Context, node string, a handover.Answer) er
 // outcome in the store. It only returns an error if the reply couldn't be delivered.
 func (s *Service) release(ctx context.Context, f *facts, r release) error {
 	log := s.Log.With("part", Name, "node", r.node.Name)
-	a := handover.Answer{
-		ID: r.node.Machine.Stop.ID, Kind: r.node.Machine.Stop.Kind, Final: true,
-		IsExpendable: r.problem == nil && f.isExpendable(r.node.Name),
-	}
+	a := handover.Answer{ID: r.node.Machine.Stop.ID, Final: true, IsExpendable: r.problem == nil && f.isExpendable(r.node.Name)}
 	a.CannotFlush = r.node.cannotFlush() || (a.IsExpendable && s.hasFullDisk(ctx, f, r.node))
 	if r.problem != nil {
 		a.Problem = r.problem.Error()
