@@ -61,10 +61,14 @@
 //
 // After its last wait for the disks, every move reports [Ready], and joins a queue. The mover lets
 // the oldest continue as a group, whose chains are then stored and published together: see
-// mover_switches.go. A group briefly waits to fill up, and for the previous group's commit.
+// mover_switches.go. A group briefly waits to fill up, and for the previous group.
 //
 // Clients can't find a vbucket from its takeover until its commit. So a group has only a few
 // takeovers, which bounds both their pauses and the damage if the store stops answering. Moves that
 // keep their active pause no client, and many of them join each group. A handover has a deadline,
 // so its groups have as many takeovers as the nodes can finish in a fixed time: see [Mover.Hurry].
+//
+// A takeover is slower if its nodes have other commands to carry out. So its group begins once the
+// previous one has ended, and the moves that have yet to switch send no commands until its commit:
+// see set_precedence.go. Both waits have short limits, so that no move can stop the others.
 package move

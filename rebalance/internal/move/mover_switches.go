@@ -17,6 +17,10 @@ const (
 	// groupPatience is how long a group waits for more moves, and for the stragglers of the
 	// previous group.
 	groupPatience = 100 * time.Millisecond
+	// groupInterval is how long after the beginning of a group the next one stops waiting for it to
+	// end, if actives move. On busy nodes, the last steps of one group slow the next one's takeovers
+	// down. A group that needs longer is stuck, or waits for the network.
+	groupInterval = 500 * time.Millisecond
 	// finishingGroups is how many groups' moves may have been committed, but not ended, before no
 	// further group begins. Durable writes to their vbuckets wait until the replicas have streams.
 	finishingGroups = 2
@@ -35,9 +39,14 @@ type switches struct {
 	switching, finishing map[uint16]bool
 	// since is when the next group began to wait.
 	since time.Time
+	// latest is the group that has begun last, at the time began.
+	latest []uint16
+	began  time.Time
 	// urgent is nil until [Mover.Hurry] is called.
 	urgent *urgentGroups
 }
+
+func (s *switches) has(vb uint16) bool { return s.switching[vb] || s.finishing[vb] }
 
 // Switched records that the map has the new chains of some moves, so that more takeovers may begin.
 func (m *Mover) Switched(vbs ...uint16) []MoverEffect {
@@ -60,6 +69,9 @@ func (m *Mover) nextSwitches() (effects []MoverEffect) {
 	if len(m.parked.ready) == 0 {
 		return nil
 	}
+	if left := groupInterval - m.now.Sub(s.began); left > 0 && m.hasTakeovers && slices.ContainsFunc(s.latest, s.has) {
+		return m.checkAfter(left)
+	}
 	if left := groupPatience - m.now.Sub(s.since); left > 0 && (len(s.switching) > 0 || m.mayGroupGrow(most)) {
 		return m.checkAfter(left)
 	}
@@ -73,6 +85,7 @@ func (m *Mover) nextSwitches() (effects []MoverEffect) {
 	}
 	mostMoves := withParked(m.limits).MovesPerNode // the user may have lowered it since these moves started
 	before, isAlone := switching.takeovers, len(s.switching) == 0
+	var group []uint16
 	for _, vb := range slices.Clone(m.parked.ready) {
 		p := m.inFlight[vb]
 		hasRoom := switching.others < mostOthers
@@ -82,9 +95,12 @@ func (m *Mover) nextSwitches() (effects []MoverEffect) {
 		if hasRoom && max(switching.on[p.From]+finishing.on[p.From], switching.on[p.To]+finishing.on[p.To]) < mostMoves {
 			switching.add(p)
 			m.parked.remove(vb)
-			s.switching[vb], s.since = true, m.now
-			effects = append(effects, Proceed{vb})
+			s.switching[vb] = true
+			group, effects = append(group, vb), append(effects, Proceed{vb})
 		}
+	}
+	if len(group) > 0 {
+		s.latest, s.began, s.since = group, m.now, m.now
 	}
 	if s.urgent != nil && isAlone {
 		s.urgent.begin(switching.takeovers-before, m.now)

@@ -38,13 +38,25 @@ func TestTheTakeoversWithoutACommitAreBounded(t *testing.T) {
 	assert.Len(t, proceedsIn(m.Switched(group[:7]...)), 7, "a straggler only keeps its own place")
 }
 
-func TestTheNextGroupBeginsAtTheCommitUntilTooManyMovesAreUnfinished(t *testing.T) {
+func TestTakeoversWaitForTheEndOfThePreviousGroup(t *testing.T) {
+	m, group := allReady(newBusyDisks(100, swapped, 0, schedule.Limits{}))
+	effects := m.Switched(group...)
+	for _, vb := range group[1:] {
+		effects = append(effects, m.Done(vb)...)
+	}
+	assert.Empty(t, proceedsIn(effects))
+	assert.Len(t, proceedsIn(m.Done(group[0])), 8)
+}
+
+func TestSlowGroupsOverlapUntilTooManyMovesAreUnfinished(t *testing.T) {
 	m, group := allReady(newBusyDisks(100, swapped, 0, schedule.Limits{}))
 	first := group
 	for range finishingGroups - 1 {
+		m.Carried(0, m.now.Add(groupInterval))
 		group = proceedsIn(m.Switched(group...))
 		require.Len(t, group, 8)
 	}
+	m.Carried(0, m.now.Add(groupInterval))
 	assert.Empty(t, proceedsIn(m.Switched(group...)))
 	assert.Len(t, proceedsIn(m.Done(first[0])), 8)
 }

@@ -15,7 +15,7 @@ import (
 // number of their messages. Each vbucket has a [Machine] of its own, and the Set only combines
 // their requests: it sends each node one [workercmd.Batch], and the store one [Commit].
 //
-// Every command keeps its own result, so a move that hangs, fails or is aborted holds up no other.
+// Every command keeps its own result, so a move that hangs, fails or is aborted stops no other.
 //
 // The methods return the moves' other effects, wrapped in [OfMove]. Requests are held back until
 // [Set.Flush] is called.
@@ -31,8 +31,9 @@ type Set struct {
 	sent   map[int]*batch
 	lastID int
 	// unbatched has the nodes that have answered with [workercmd.ErrNoBatches].
-	unbatched map[string]bool
-	commits   commits
+	unbatched  map[string]bool
+	commits    commits
+	precedence precedence
 	// effects collects the effects of the event that is being handled.
 	effects []Effect
 }
@@ -150,10 +151,13 @@ func (s *Set) enqueue(m *member, ask Ask) []Effect {
 func (s *Set) Flush() []Effect {
 	var batches []*batch
 	filling := map[lane]*batch{}
+	s.effects = append(s.effects, s.precedence.update(s.moves, s.limits)...)
 	s.queued = slices.DeleteFunc(s.queued, func(o *order) bool {
 		switch {
 		case o.isObsolete():
 			return true
+		case s.precedence.holds(o.move):
+			return false
 		case o.isChange() && o.move.changing[o.Node] > 0: // it could overtake the earlier change
 			return false
 		}
@@ -267,8 +271,15 @@ func (s *Set) settle(o *order, r workercmd.Result) {
 	}
 }
 
-// Fired handles the expiry of the timer that belongs to the [Set] as a whole.
-func (s *Set) Fired() { s.commits.isDue = len(s.commits.waiting) > 0 }
+// Fired handles the expiry of a timer that belongs to the [Set] as a whole.
+func (s *Set) Fired(t Timer) {
+	switch t {
+	case commitsDue:
+		s.commits.isDue = len(s.commits.waiting) > 0
+	case precedenceOver:
+		s.precedence.isOver = s.precedence.hasBegun
+	}
+}
 
 // pausesClients reports whether the vbucket may have no active that clients can find, because the
 // move is on its way from the takeover to the commit.

@@ -19,6 +19,9 @@ const (
 	commitDelay = 250 * time.Millisecond
 )
 
+// commitsDue is the timer for those delays.
+var commitsDue = Timer{Step: cluster.StepCommit, Kind: Poll}
+
 // commits combines the moves' [Commit] requests.
 type commits struct {
 	waiting []commit
@@ -38,12 +41,11 @@ func (c commit) movesActive() bool { return c.move.plan.MovesActive() }
 
 // add queues a commit, and returns the timer that limits its wait, unless one is running.
 func (q *commits) add(m *member, id int) (timer []Effect) {
-	due := Timer{Step: cluster.StepCommit, Kind: Poll}
 	switch {
 	case m.plan.MovesActive() && !slices.ContainsFunc(q.waiting, commit.movesActive):
-		timer = []Effect{SetTimer{due, min(takeoverDelay, m.limits.State/4)}}
+		timer = []Effect{SetTimer{commitsDue, min(takeoverDelay, m.limits.State/4)}}
 	case len(q.waiting) == 0:
-		timer = []Effect{SetTimer{due, min(commitDelay, m.limits.State/4)}}
+		timer = []Effect{SetTimer{commitsDue, min(commitDelay, m.limits.State/4)}}
 	}
 	q.waiting = append(q.waiting, commit{m, id})
 	return timer

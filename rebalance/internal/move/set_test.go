@@ -244,10 +244,32 @@ func TestACommitOnlyWaitsBrieflyForAnotherTakeover(t *testing.T) {
 	assert.Contains(t, fmt.Sprint(effects), "timer poll 20ms")
 	r.take(r.Flush())
 	assert.Empty(t, r.commits)
-	r.Fired()
+	r.Fired(commitsDue)
 	r.take(r.Flush())
 	require.Len(t, r.commits, 1)
 	assert.Len(t, r.commits[0].Plans, 1)
+}
+
+func TestTakeoversGoBeforeTheMovesThatHaveYetToSwitch(t *testing.T) {
+	for name, release := range map[string]func(*setRun){
+		"until their commit": func(r *setRun) { r.commit(nil) },
+		"but not for ever":   func(r *setRun) { r.Fired(precedenceOver); r.take(r.Flush()) },
+	} {
+		r := beginSet(t, 1)
+		r.Fired(precedenceOver) // of earlier takeovers
+		r.untilIdle()
+		r.take(r.Combine(0, r.moves[0].Proceed()))
+		plan, _ := NewPlan(1, vbmap.Chain{"n0", "n1"}, vbmap.Chain{"n2", "n1"})
+		r.take(r.Combine(1, r.Add(plan).Begin()))
+		effects := r.Flush()
+		assert.Contains(t, effects, SetTimer{precedenceOver, mostPrecedence}, name)
+		r.take(effects)
+		assert.NotContains(t, r.pending(), "n2, vb 1: state replica", name)
+		r.succeed()
+		assert.Empty(t, r.asks, name)
+		release(r)
+		assert.Contains(t, r.pending(), "n2, vb 1: state replica", name)
+	}
 }
 
 func TestTheMoveWhoseChainConflictsFailsFirst(t *testing.T) {

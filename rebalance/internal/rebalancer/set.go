@@ -33,7 +33,6 @@ type (
 	// flushDue makes the process send the moves' requests. It goes to the end of the mailbox, so
 	// that the requests that result from all earlier messages share their batches.
 	flushDue       struct{}
-	commitsDue     struct{}
 	waitReportsDue struct{}
 )
 
@@ -79,8 +78,8 @@ func (s *setProcess) HandleInfo(c *actors.Context, msg any) error {
 			c.Send(s.parent, movesSwitched(msg.vbs))
 		}
 		s.perform(c, s.machine.Answered(msg.id, nil, msg.err))
-	case commitsDue:
-		s.machine.Fired()
+	case move.Timer:
+		s.machine.Fired(msg)
 	case toMove:
 		s.tell(c, msg.event, msg.vb)
 	case copiesRead:
@@ -119,7 +118,7 @@ func (s *setProcess) perform(c *actors.Context, effects []move.Effect) {
 		case move.Commit:
 			s.commit(c, e)
 		case move.SetTimer:
-			s.timers.set(c, e, commitsDue{})
+			s.timers.set(c, e, e.Timer)
 		}
 	}
 }
