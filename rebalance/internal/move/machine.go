@@ -57,6 +57,8 @@ func (m *Machine) commands() (asks []Effect) {
 			m.waits.backfills = append(m.waits.backfills, &backfill{producer: m.plan.From, consumer: node})
 			asks = append(asks, m.askBackfill(node))
 		}
+	case cluster.StepDelete:
+		return m.beginDeletion()
 	case cluster.StepCommit:
 		m.lastID++
 		m.waits.open[m.lastID] = request{}
@@ -115,8 +117,6 @@ func (m *Machine) requests(step cluster.Step) (all []request) {
 		// reopens them if they are lost. This gives up any ownership that the move has, and doesn't
 		// interrupt open streams.
 		return each(p.Follow, workercmd.SetStream{Epoch: m.token.Epoch, VB: vb, Producer: p.To})
-	case cluster.StepDelete:
-		return each(p.Drop, workercmd.DeleteCopy{Token: m.token, VB: vb})
 	case cluster.StepUndoTopology:
 		return each(vbmap.Chain{p.From}, active(p.Old))
 	case cluster.StepUndoStreams:
@@ -301,6 +301,9 @@ func (m *Machine) Answered(id int, value any, err error) []Effect {
 	case err == nil:
 	case m.step() == cluster.StepDelete:
 		m.leave(Failure{Why: Refused, Node: r.node, Err: err})
+		if m.waits.isDone() {
+			return m.advance()
+		}
 	case errors.Is(err, context.DeadlineExceeded):
 		// Retry a backfill query that times out, because it may just be queued behind a command
 		// that waits for a slow disk. The health checks detect a dead node, and the watchdog
@@ -350,7 +353,9 @@ func (m *Machine) handleSuccess(r request, value any) (more []Effect, progressed
 		}
 	case workercmd.ReadSeqno:
 		var answer workercmd.Seqnos
-		if answer, understood = value.(workercmd.Seqnos); understood {
+		if answer, understood = value.(workercmd.Seqnos); understood && m.step() == cluster.StepDelete {
+			more = m.deleteAfter(answer)
+		} else if understood {
 			more = m.awaitPersisted(answer)
 		}
 	case workercmd.AwaitPersisted:
@@ -360,6 +365,8 @@ func (m *Machine) handleSuccess(r request, value any) (more []Effect, progressed
 			// reply must not reset the watchdog, or a move to a copy that receives nothing would
 			// never time out. Real progress is detected separately, by polling the copy's seqnos.
 			more, progressed = append(more, m.ask(r.node, c)), false
+		} else if understood && m.step() == cluster.StepDelete {
+			more = m.deleteCopies()
 		}
 	case workercmd.ReadDigest:
 		var answer workercmd.Digest
@@ -512,6 +519,9 @@ func (m *Machine) StreamEnded(producer, consumer string, cause error) []Effect {
 // A move is always cancelled if it is waiting for a producer that is short of memory, because that
 // wait could be long.
 func (m *Machine) Stop() []Effect {
+	if !m.over && m.awaitsDiskToDelete() {
+		return m.advance()
+	}
 	if m.over || (m.isSwitching() && !m.waits.isPostponed()) {
 		m.stopping = true
 		return nil

@@ -60,6 +60,11 @@ func (m *Mover) FitQuota(bytes uint64) {
 // The move isn't parked if the parked moves would then hold too much unpersisted data. Nor is any
 // move parked if the user has set a limit on backfills, because that limit must not be exceeded.
 func (m *Mover) AwaitsDisk(vb uint16) []MoverEffect {
+	if m.switches.finishing[vb] { // it only has to delete copies, which no other switch needs
+		delete(m.switches.finishing, vb)
+		m.parked.all[vb] = true
+		return m.next()
+	}
 	if _, ok := m.inFlight[vb]; !ok || m.over || m.parked.all[vb] || m.limits.BackfillsPerNode > 0 {
 		return nil
 	}

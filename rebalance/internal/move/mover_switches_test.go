@@ -48,6 +48,18 @@ func TestTakeoversWaitForTheEndOfThePreviousGroup(t *testing.T) {
 	assert.Len(t, proceedsIn(m.Done(group[0])), 8)
 }
 
+func TestNoGroupWaitsForMovesThatOnlyHaveToDeleteCopies(t *testing.T) {
+	m, group := allReady(newBusyDisks(100, swapped, 0, schedule.Limits{}))
+	for range finishingGroups + 1 {
+		effects := m.Switched(group...)
+		for _, vb := range group {
+			effects = append(effects, m.AwaitsDisk(vb)...)
+		}
+		group = proceedsIn(effects)
+		require.Len(t, group, 8)
+	}
+}
+
 func TestSlowGroupsOverlapUntilTooManyMovesAreUnfinished(t *testing.T) {
 	m, group := allReady(newBusyDisks(100, swapped, 0, schedule.Limits{}))
 	first := group

@@ -152,8 +152,8 @@ func TestManyMovesNeedNoMoreRequestsThanOne(t *testing.T) {
 		require.Empty(t, r.sent)
 		return r.requests
 	}
-	assert.Equal(t, 9, requests(1))
-	assert.Equal(t, 9, requests(wave))
+	assert.Equal(t, 10, requests(1))
+	assert.Equal(t, 10, requests(wave))
 }
 
 func TestABatchHasALimitedSize(t *testing.T) {

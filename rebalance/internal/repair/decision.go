@@ -123,6 +123,9 @@ func (v *view) decide(unfenced []string) (Decision, *Hold) {
 // decideAnswered returns the vbucket's [Decision]. The caller must already have checked that no
 // required answer from a server is missing.
 func (v *view) decideAnswered() (Decision, *Hold) {
+	if decision, hold, ok := v.decideDropped(); ok {
+		return decision, hold
+	}
 	switch actives := v.inState(mcbp.VBucketActive); len(actives) {
 	case 0:
 		return v.decideNoActive()
