@@ -12,7 +12,7 @@ import (
 // Run runs a tree, usually as a program's whole main function. It starts the tree in a system of
 // its own, and blocks until ctx ends or the top supervisor exits. When ctx ends, Run stops the
 // children in reverse order, each within its [Shutdown] timeout. That also applies during the
-// start, where it interrupts a [Service] that isn't ready yet.
+// start: no further child starts, and a [Service] that isn't ready yet is interrupted.
 //
 // Run returns nil if ctx has ended the tree, or if the tree has shut down by its [AutoShutdown]
 // rule. Otherwise it returns the reason, which wraps a *[StartError] if a child failed to start, or

@@ -82,6 +82,21 @@ func TestRunStopsInOrderDuringTheStart(t *testing.T) {
 	})
 }
 
+func TestRunStartsNoFurtherChildOnceItsContextHasEnded(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var r trace
+		slow := r.probe("a")
+		start := slow.Start
+		slow.Start = func(c *actors.Context) (*actors.PID, error) {
+			<-time.After(2 * time.Second)
+			return start(c)
+		}
+		_, err := runFor(t, time.Second, slow, r.probe("b"))
+		require.NoError(t, err)
+		assert.Equal(t, []string{"+a", "-a"}, r.take())
+	})
+}
+
 func TestRunReturnsWhyTheTreeHasExited(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var r trace
@@ -121,6 +136,26 @@ func TestRunLogsCrashesByDefault(t *testing.T) {
 	crashes := supervisor.Func("loop", func(context.Context) error { panic(errBoom) })
 	require.Error(t, supervisor.Run(t.Context(), supervisor.Spec{Children: []supervisor.ChildSpec{crashes}}))
 	assert.Contains(t, output.String(), "process_crashed")
+}
+
+type panickingWriter struct{}
+
+func (panickingWriter) Write([]byte) (int, error) { panic(errBoom) }
+
+func TestALoggerThatPanicsEndsNoTree(t *testing.T) {
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	starts := 0
+	crashesOnce := supervisor.Func("loop", func(running context.Context) error {
+		if starts++; starts == 1 {
+			return errBoom
+		}
+		cancel()
+		<-running.Done()
+		return nil
+	})
+	log := slog.New(slog.NewTextHandler(panickingWriter{}, nil))
+	require.NoError(t, supervisor.Run(ctx, supervisor.Spec{Log: log, Children: []supervisor.ChildSpec{crashesOnce}}))
 }
 
 func TestAFunctionFindsItsSystem(t *testing.T) {

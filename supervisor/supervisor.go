@@ -74,6 +74,9 @@ func (s *supervisor) Init(c *actors.Context) error {
 	s.m = newMachine(spec)
 	s.spec = spec
 	s.spec.Children = nil
+	if spec.Log != nil {
+		s.spec.Log = task.GuardLog(spec.Log)
+	}
 	s.since = c.Clock().Now()
 	c.TrapExits()
 	s.booting = true
@@ -183,7 +186,9 @@ func (s *supervisor) perform(c *actors.Context, a *action) error {
 	switch a.kind {
 	case doStart:
 		s.next.child = a.child
-		if s.next.pid, s.next.err = startChild(c, a.child); s.next.err == nil {
+		if s.booting && isAskedToStop(c) {
+			s.next.kind, s.next.err = evFailed, actors.ErrStopping
+		} else if s.next.pid, s.next.err = startChild(c, a.child); s.next.err == nil {
 			s.next.kind = evStarted
 		} else {
 			s.next.kind = evFailed
@@ -221,6 +226,13 @@ func (s *supervisor) perform(c *actors.Context, a *action) error {
 		return a.err
 	}
 	return nil
+}
+
+// isAskedToStop reports whether a request to stop is waiting for the end of the current callback.
+func isAskedToStop(c *actors.Context) bool {
+	ctx, cancel := c.UntilStop()
+	defer cancel()
+	return errors.Is(context.Cause(ctx), actors.ErrStopping)
 }
 
 // answer answers a call with a value or an error.
