@@ -9,6 +9,7 @@ import (
 	"sync"
 
 	"github.com/shearpin/shearpin/dcp/kv"
+	"github.com/shearpin/shearpin/dcp/kv/stat"
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 	"github.com/shearpin/shearpin/rebalance/internal/vbstream"
@@ -46,7 +47,8 @@ func (c Drain) Do(ctx context.Context, at Engine) (none None, err error) {
 // No replica has to roll back. SET_VBUCKET begins a branch at a copy's persisted seqno, so it is
 // only used once all the copy's changes are on disk. Any other copy resumes its old branch, which
 // needs no disk. So does an ephemeral copy, which reports nothing as persisted: engine 7.6.2 would
-// begin its branch at seqno 0.
+// begin its branch at seqno 0. But a full ephemeral bucket refuses to resume, and has no disk to
+// wait for, so its copies do get a branch.
 type Revive struct {
 	// Load is as in [Admit].
 	Load   string                       `json:"load,omitempty"`
@@ -71,6 +73,15 @@ func (c Revive) Do(ctx context.Context, at Engine) (none None, err error) {
 		}
 	}
 	refused, failure := resume(ctx, at, inMemory)
+	if failure != nil || len(refused) > 0 {
+		config, err := stat.Read(ctx, at, "config", stat.BucketType)
+		if err != nil {
+			return none, err
+		}
+		if config.IsDiskless() {
+			inMemory = nil
+		}
+	}
 	return none, EachVBucket(ctx, stopped, func(vb uint16) (uint16, error) {
 		if err := cmp.Or(failure, refused[vb]); err != nil && slices.Contains(inMemory, vb) {
 			return vb, err
