@@ -74,12 +74,14 @@ type AgentConfig struct {
 	// the formats of the engine's password file and RBAC file. They replace the accounts of the
 	// previous call, and don't include the engine's own users. SetUsers must not return nil until
 	// the engine uses the new accounts. Calls never overlap, and often have the same arguments as
-	// the previous call. Leave SetUsers nil if the engine's users are managed elsewhere.
+	// the previous call. Each should take less than 2 s, because the manager only waits 5 s for a
+	// call and the one before it. Leave SetUsers nil if the engine's users are managed elsewhere.
 	//
 	// The agent also uses SetUsers to keep applications out of a restarted engine, which serves
 	// reads, touches and deletions while its copies may still be outdated. It leaves a bucket out
 	// of their privileges until the manager has checked the copies. If that call fails, the engine
-	// doesn't get to load the bucket.
+	// doesn't get to load the bucket. If the call that lets them in again fails, the agent repeats
+	// it, and logs privileges_not_updated, but the manager's status doesn't show that.
 	SetUsers func(ctx context.Context, passwords, privileges []byte) error
 	// ClosesBucketsItself means that the program keeps applications out of a restarted engine, as
 	// the command does. SetUsers then always gets their full privileges.

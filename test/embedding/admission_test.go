@@ -31,6 +31,8 @@ type gatedNode struct {
 	script  *fault.Script
 	// isBroken makes SetUsers fail.
 	isBroken atomic.Bool
+	// isSlow makes SetUsers take 4 s.
+	isSlow atomic.Bool
 	// privileges is the latest argument of SetUsers.
 	privileges atomic.Value
 }
@@ -51,6 +53,13 @@ func withGatedNode(t *testing.T, onDemand bool, test func(t *testing.T, n *gated
 					n.privileges.Store(string(privileges))
 					if n.isBroken.Load() {
 						return errors.New("the disk is full")
+					}
+					if n.isSlow.Load() {
+						select {
+						case <-time.After(4 * time.Second):
+						case <-ctx.Done():
+							return ctx.Err()
+						}
 					}
 					return setUsers(ctx, passwords, privileges)
 				}
@@ -112,6 +121,16 @@ func (n *gatedNode) refuseAdmission() *fault.Fault {
 	})
 	require.NoError(n.t, err)
 	return refusal
+}
+
+func TestASlowChangeOfTheUsersLetsApplicationsInAgain(t *testing.T) {
+	withGatedNode(t, true, func(_ *testing.T, n *gatedNode) {
+		n.isSlow.Store(true)
+		n.Engine("n0").Kill()
+		n.Restart("n0")
+		actortest.Elapse(2 * time.Minute)
+		n.requireAccess(nil)
+	})
 }
 
 func TestApplicationsAreKeptOutOfARestartedEngineUntilItIsAdmitted(t *testing.T) {

@@ -20,9 +20,11 @@ import (
 const (
 	// pollInterval is the time between two queries of the engine while a bucket is closed.
 	pollInterval = time.Second
-	// stepTimeout limits a query of the engine, and a change of the users that no request waits
-	// for.
-	stepTimeout = 3 * time.Second
+	// queryTimeout limits a query of the engine.
+	queryTimeout = 3 * time.Second
+	// installTimeout limits a change of the users that no request waits for. It is as long as the
+	// manager waits for one, or a bucket could be closed but never opened again.
+	installTimeout = 5 * time.Second
 )
 
 // Gate stands between an agent and its function that sets the engine's users. Its methods may be
@@ -182,7 +184,7 @@ func (g *Gate) update(ctx context.Context) error {
 	if !g.isListed {
 		return err
 	}
-	ctx, cancel := context.WithTimeout(ctx, stepTimeout)
+	ctx, cancel := context.WithTimeout(ctx, installTimeout)
 	defer cancel()
 	return errors.Join(err, g.install(ctx))
 }
@@ -192,7 +194,7 @@ func (g *Gate) survey(ctx context.Context) (err error) {
 	if g.isStopped {
 		return net.ErrClosed
 	}
-	ctx, cancel := context.WithTimeout(ctx, stepTimeout)
+	ctx, cancel := context.WithTimeout(ctx, queryTimeout)
 	defer cancel()
 	if g.engine != nil {
 		select {
