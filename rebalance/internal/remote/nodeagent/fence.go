@@ -72,8 +72,8 @@ func (f *fence) watch(ctx context.Context, leaderSilence func() time.Duration) {
 			continue
 		}
 		began := timing.BootTime()
-		others, newer := p.gather(ctx, record.Arm, m.probeTimeout())
-		r := round{others: others, took: timing.BootTime().Sub(began)}
+		r, newer := p.gather(ctx, record.Arm, m.probeTimeout())
+		r.took = timing.BootTime().Sub(began)
 		r.isReplaced = p.isReplaced(ctx, record.Arm.Nodes, newer)
 		r.isPaused, r.leaderSilence = time.Now().Before(record.From), leaderSilence()
 		switch m.handleRound(r) {

@@ -87,6 +87,8 @@ func (e evidence) reaches() bool {
 type round struct {
 	took   time.Duration
 	others []evidence
+	// isEngineSilent means that the node's engine doesn't even answer its own agent.
+	isEngineSilent bool
 	// isReplaced means that another node's map gives away a copy that is active here.
 	isReplaced bool
 	// isPaused means that a maintenance window rules out an automatic failover.
@@ -96,8 +98,14 @@ type round struct {
 }
 
 // reachedBy counts the other nodes that reach this one.
+//
+// That no agent reaches a frozen engine shows no cut, and the fence would only take effect when the
+// engine is well again. So the other engines decide then: they would show a failover's map.
 func (r round) reachedBy() (count int) {
 	for _, e := range r.others {
+		if r.isEngineSilent && e.agent != nil && e.agent.Gone {
+			e.agent = nil
+		}
 		if e.reaches() {
 			count++
 		}

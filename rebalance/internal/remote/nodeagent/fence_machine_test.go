@@ -72,6 +72,16 @@ func TestAFrozenAgentDoesNotFence(t *testing.T) {
 	}))
 }
 
+func TestAFrozenEngineIsOnlyFencedIfItsNodeIsCutOffToo(t *testing.T) {
+	for _, isCutOff := range []bool{false, true} {
+		other := evidence{agent: &wire.Probed{Gone: true}, isEngineGone: isCutOff}
+		at := fencedAfter(time.Minute, func(timeout time.Duration) round {
+			return round{took: timeout, others: []evidence{other, other}, isEngineSilent: true}
+		})
+		assert.Equal(t, isCutOff, at > 0)
+	}
+}
+
 func TestRoundsFromBeforeAHeartbeatDontCount(t *testing.T) {
 	m, silent := fenceMachine{}, round{others: shown(2, 2), leaderSilence: time.Minute}
 	assert.Equal(t, keepState, m.handleRound(silent))

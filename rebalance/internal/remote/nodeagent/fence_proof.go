@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"maps"
+	"net"
 	"slices"
 	"time"
 
@@ -42,9 +43,9 @@ func (p *prover) reset() {
 	*p = *newProver(p.fence)
 }
 
-// gather asks all nodes at once. It returns what each of the others has shown, and by bucket the
-// maps that are newer than the own engine's.
-func (p *prover) gather(ctx context.Context, order wire.Arm, timeout time.Duration) ([]evidence, map[string][]publish.Published) {
+// gather asks all nodes at once. It returns what they have shown, and by bucket the maps that are
+// newer than the own engine's.
+func (p *prover) gather(ctx context.Context, order wire.Arm, timeout time.Duration) (r round, newer map[string][]publish.Published) {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	h := p.fence.host
@@ -56,11 +57,17 @@ func (p *prover) gather(ctx context.Context, order wire.Arm, timeout time.Durati
 		asking.Go(func() { found[i], shown[i].isEngineGone = link.newerMaps(ctx, order.Buckets, p.known) })
 		asking.Go(func() { shown[i].agent = h.askToReach(ctx, n, timeout*2/3) })
 	}
+	asking.Go(func() {
+		ctx, cancel := context.WithTimeout(ctx, min(timeout*2/3, probeTimeout)) // as for the other agents
+		defer cancel()
+		err := greet(ctx, h.Own())
+		r.isEngineSilent = err != nil && meansGone(err)
+	})
 	before := p.received
 	p.received = p.readReplications(ctx, order.Buckets)
 	asking.Wait()
 
-	newer := map[string][]publish.Published{}
+	newer = map[string][]publish.Published{}
 	for i, n := range others {
 		shown[i].replicates = slices.ContainsFunc(order.Buckets, func(bucket string) bool {
 			name := dcp.ConnectionName(h.Node, n.Name, bucket, 0)
@@ -70,7 +77,8 @@ func (p *prover) gather(ctx context.Context, order wire.Arm, timeout time.Durati
 			newer[bucket] = append(newer[bucket], published)
 		}
 	}
-	return shown, newer
+	r.others = shown
+	return r, newer
 }
 
 func (p *prover) link(node string, endpoint kv.Endpoint) *engineLink {
@@ -161,7 +169,8 @@ func (l *engineLink) newerMaps(
 		return err
 	})
 	if failed, ok := errors.AsType[*kv.ConnectError](err); ok {
-		return newer, failed.Step != kv.StepSASL && meansGone(err) // a slow login is an answer too
+		// A slow login is an answer too. And a name server that denies all names shows no cut.
+		return newer, failed.Step != kv.StepSASL && !errors.As(err, new(*net.DNSError)) && meansGone(err)
 	}
 	return newer, err != nil
 }

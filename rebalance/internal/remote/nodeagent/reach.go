@@ -44,16 +44,23 @@ func (h *Host) probe(ctx context.Context, _ string, asked wire.Probe) (any, erro
 	if !isMember {
 		return nil, fmt.Errorf("the agent knows no node %q", asked.Node)
 	}
-	engine.Credentials = kv.Credentials{}
-	client, err := kv.Connect(ctx, engine, "")
-	if errors.Is(err, resolve.ErrUnresolved) { // without an address, this agent can't tell whether the engine is up
+	if err := greet(ctx, engine); errors.Is(err, resolve.ErrUnresolved) { // without an address, this agent can't tell whether the engine is up
 		return nil, err
 	} else if err != nil {
 		return wire.Probed{Gone: meansGone(err)}, nil
 	}
-	_ = client.Close()
 	serves := func(bucket string) bool { return h.serves(ctx, asked.Node, bucket) }
 	return wire.Probed{Serves: slices.ContainsFunc(asked.Buckets, serves)}, nil
+}
+
+// greet connects to an engine without logging in.
+func greet(ctx context.Context, engine kv.Endpoint) error {
+	engine.Credentials = kv.Credentials{}
+	client, err := kv.Connect(ctx, engine, "")
+	if err == nil {
+		_ = client.Close()
+	}
+	return err
 }
 
 // meansGone reports whether a failure to connect would make a manager count an engine as gone.
