@@ -66,24 +66,20 @@ func TestEachMoveOfAWaveIsReportedOnItsOwn(t *testing.T) {
 			case MoveStarted:
 				seen[e.VB] = append(seen[e.VB], "started")
 			case MoveStepped:
-				if e.Step != StepBackfill { // only the first moves have it
-					seen[e.VB] = append(seen[e.VB], string(e.Step))
-				}
+				seen[e.VB] = append(seen[e.VB], string(e.Step))
 			case ChainChanged:
 				seen[e.VB] = append(seen[e.VB], "changed")
 			case MoveEnded:
 				seen[e.VB] = append(seen[e.VB], fmt.Sprint("ended: ", e.Err))
 			}
 		})
-		journal := fc.journal()
 		report := fc.reportOf(fc.startRebuild())
 		require.NoError(t, report.Err)
 		assert.Equal(t, 64, report.Moves)
 		assert.EqualValues(t, 64*100*documentBytes, report.Bytes.Done)
-		assert.Less(t, countByKind(journal())["estimate"], 16, "small backfills aren't tracked")
 		require.Len(t, seen, 64)
 		for vb, events := range seen {
-			assert.Equal(t, "started,replica,stream,persist,commit,changed,activate,open,,ended: <nil>", strings.Join(events, ","), vb)
+			assert.Equal(t, "started,replica,stream,backfill,persist,commit,changed,activate,open,,ended: <nil>", strings.Join(events, ","), vb)
 		}
 		fc.requireRebuilt()
 	})

@@ -51,7 +51,7 @@ func TestThePageFollowsARebalance(t *testing.T) {
 	p.shows("#node-list", "n3", m.nodes[3].Addr())
 	p.shows("#progress", "rebalancing, about", "left", "of 64 moves", "asked for by admin: n3 is new")
 	p.holds(`document.querySelector("progress").value > 0.3`)
-	p.holds(`document.querySelector(".bars").ariaLabel.match(/^replica: .*persist: .*commit: /) !== null`)
+	p.holds(`document.querySelector(".bars").ariaLabel.match(/^replica: .*backfill: .*commit: /) !== null`)
 	p.holds(painted(3, "active"))
 	m.throttle(slowly)
 	p.readable("rebalance")

@@ -21,7 +21,7 @@ import (
 
 // TestMachine runs the conversations in testdata/machine. The commands:
 //
-//	move vb=17 old=(n0,n1) new=(n3,n1) [verify=seqnos|data] [files=(n3)] [small] [urgent [earlier=SEQNO DURABLE]]
+//	move vb=17 old=(n0,n1) new=(n3,n1) [verify=seqnos|data] [files=(n3)] [urgent [earlier=SEQNO DURABLE]]
 //	                                      a new machine begins ("-" is an undefined member)
 //	answer id=1 [high=N persisted=N DURABLE] [status=S items=N] [again] [error=TEXT] [no_memory [midway]]
 //	                                      without more than the id it is a good answer
@@ -75,7 +75,7 @@ func newConversation(t *testing.T, d *datadriven.TestData) *conversation {
 	d.MaybeScanArgs(t, "verify", &verify)
 	plan, ok := NewPlan(uint16(vb), scanChain(t, d, "old"), scanChain(t, d, "new"))
 	require.True(t, ok)
-	plan.small, plan.urgent = d.HasArg("small"), d.HasArg("urgent")
+	plan.urgent = d.HasArg("urgent")
 	if d.MaybeScanArgs(t, "earlier", &plan.earlier.HighSeqno) {
 		was := scanDurable(t, d)
 		plan.earlier.State = mcbp.VBucketActive

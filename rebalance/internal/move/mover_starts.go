@@ -12,9 +12,6 @@ const (
 	wave = 64
 	// narrowestWave is the smallest wave that is worth more than the default limit on backfills.
 	narrowestWave = 8
-	// smallVBucket is the size in bytes below which a move doesn't track its backfill, because that
-	// is over before the producer could be asked twice.
-	smallVBucket = 1 << 20
 )
 
 // nextStarts starts the moves that may start now.
@@ -29,10 +26,9 @@ func (m *Mover) nextStarts() (effects []MoverEffect) {
 	case width > 0 && preparing <= width/2:
 		starts = m.chooseWave(width, min(width-len(m.backfills), mostParked-len(m.parked.all)))
 	}
-	size, isKnown := m.sizes.estimate()
 	for _, next := range starts {
 		plan := m.plans[uint16(next.VB)]
-		plan.small, plan.urgent, plan.earlier = isKnown && size < smallVBucket, m.switches.urgent != nil, m.earlierOf(plan)
+		plan.urgent, plan.earlier = m.switches.urgent != nil, m.earlierOf(plan)
 		m.inFlight[plan.VB] = plan
 		effects = append(effects, Start{plan})
 	}

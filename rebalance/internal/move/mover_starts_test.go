@@ -50,7 +50,6 @@ func TestAWaveIsAsWideAsTheSizeOfItsVBucketsAllows(t *testing.T) {
 			for _, effect := range effects {
 				if start, ok := effect.(Start); ok {
 					running = append(running, start.Plan.VB)
-					assert.False(t, start.Plan.small && c.sizes[0] >= medium, name)
 				}
 			}
 		}

@@ -44,8 +44,6 @@ type Plan struct {
 	// Items is the number of documents in the old active, or nil if that is unknown.
 	Items *uint64
 
-	// small means that the [Mover] expects the backfill to be over at once.
-	small bool
 	// The field urgent is true if the move started after [Mover.Hurry], and so may skip the wait in
 	// [cluster.StepPersist].
 	//
@@ -98,12 +96,12 @@ func (p Plan) swapsTwoCopies() bool { return p.isSwap() && len(p.Old.Members()) 
 // backfilling returns the nodes whose backfills the move tracks. An existing replica may lag too,
 // but the waits for its disk cover that. The exception is a new active for which no barrier
 // follows: after a single long wait, its takeover could take long too.
+//
+// Even a tiny backfill is tracked. The seqno to persist must be read after the producer has taken
+// its snapshot, or the copy could reach that seqno with only a part of the snapshot.
 func (p Plan) backfilling() []string {
-	switch {
-	case p.swapsTwoCopies():
+	if p.swapsTwoCopies() {
 		return p.Build
-	case p.small:
-		return nil
 	}
 	return p.NewCopies()
 }
