@@ -102,7 +102,7 @@ func TestShape_replica_takes_over_and_is_replaced(t *testing.T) {
 		asked("state active n0"), asked("seqno n0"), asked("persistence n1", "persistence n2"),
 		asked("takeover n1"), asked("takeover with the consumer pending n1"),
 		asked("takeover with nobody active n1"), asked("takeover that has happened n1"),
-		asked("state active n1"), asked("close n2"), asked("open n2"), asked("delete n0"))
+		asked("state active n1"), asked("close n2"), asked("open n2"), asked("seqno n1"), asked("delete n0"))
 }
 
 // All streams are already live, so only the topology and the map change.
