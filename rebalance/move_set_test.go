@@ -79,7 +79,8 @@ func TestEachMoveOfAWaveIsReportedOnItsOwn(t *testing.T) {
 		assert.EqualValues(t, 64*100*documentBytes, report.Bytes.Done)
 		require.Len(t, seen, 64)
 		for vb, events := range seen {
-			assert.Equal(t, "started,replica,stream,backfill,persist,commit,changed,activate,open,,ended: <nil>", strings.Join(events, ","), vb)
+			const want = "started,replica,stream,backfill,persist,commit,changed,activate,open,,ended: <nil>"
+			assert.Equal(t, want, strings.Join(events, ","), vb)
 		}
 		fc.requireRebuilt()
 	})

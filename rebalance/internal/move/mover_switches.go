@@ -18,8 +18,8 @@ const (
 	// previous group.
 	groupPatience = 100 * time.Millisecond
 	// groupInterval is how long after the beginning of a group the next one stops waiting for it to
-	// end, if actives move. On busy nodes, the last steps of one group slow the next one's takeovers
-	// down. A group that needs longer is stuck, or waits for the network.
+	// end, if actives move. On busy nodes, the last steps of one group slow the next one's
+	// takeovers down. A group that needs longer is stuck, or waits for the network.
 	groupInterval = 500 * time.Millisecond
 	// finishingGroups is how many groups' moves may have been committed, but not ended, before no
 	// further group begins. Durable writes to their vbuckets wait until the replicas have streams.

@@ -16,7 +16,7 @@ var precedenceOver = Timer{Step: cluster.StepTakeover, Kind: Watchdog}
 // precedence lets takeovers go before the commands of moves that have yet to switch. On busy nodes,
 // a wave of such commands would double the time for which the takeovers' clients wait.
 type precedence struct {
-	// hasBegun means that the timer was set for the current takeovers, and isOver that it has fired.
+	// hasBegun means that the current takeovers have their timer, and isOver that it has fired.
 	hasBegun, isOver bool
 }
 

@@ -44,8 +44,8 @@ func (h *Host) probe(ctx context.Context, _ string, asked wire.Probe) (any, erro
 	if !isMember {
 		return nil, fmt.Errorf("the agent knows no node %q", asked.Node)
 	}
-	if err := greet(ctx, engine); errors.Is(err, resolve.ErrUnresolved) { // without an address, this agent can't tell whether the engine is up
-		return nil, err
+	if err := greet(ctx, engine); errors.Is(err, resolve.ErrUnresolved) {
+		return nil, err // without an address, this agent can't tell whether the engine is up
 	} else if err != nil {
 		return wire.Probed{Gone: meansGone(err)}, nil
 	}
