@@ -99,8 +99,9 @@ type round struct {
 
 // reachedBy counts the other nodes that reach this one.
 //
-// That no agent reaches a frozen engine shows no cut, and the fence would only take effect when the
-// engine is well again. So the other engines decide then: they would show a failover's map.
+// A frozen engine answers no agent, even without a cut. Its fence would only take effect once it
+// has recovered. So while it is frozen, another node counts if that node's engine answers, which
+// would show a failover's map.
 func (r round) reachedBy() (count int) {
 	for _, e := range r.others {
 		if r.isEngineSilent && e.agent != nil && e.agent.Gone {
