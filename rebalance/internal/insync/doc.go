@@ -121,9 +121,8 @@
 // need both chains, in memory or on disk as their durability level demands. One level only requires
 // the active to persist the write. Such a write reaches the new active's disk with that node's next
 // flush, however long the move has queued. Until then the write is in the memory of a majority. It
-// is also on the old active's disk, so the move doesn't delete that copy before the flush, and a
-// repair after a power failure promotes it. Only if the rebalance ends early may a repair delete
-// the copy sooner.
+// is also on the old active's disk, so neither the move nor a repair deletes that copy before the
+// flush, and a repair after a power failure promotes it.
 //
 // In a handover, a move may wait for less. If its vbucket has had no durable write since the
 // handover began, the move only waits for the writes from before that time. This only applies while

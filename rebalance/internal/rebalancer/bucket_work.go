@@ -8,6 +8,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/janitor"
 	"github.com/shearpin/shearpin/rebalance/internal/move"
@@ -462,7 +463,10 @@ func (w *bucketWork) verify(ctx context.Context, doc store.BucketDoc, leaving []
 		}
 		for _, plan := range w.plans {
 			for _, node := range plan.Drop {
-				if _, left := answers[node].Copies[plan.VB]; left && slices.Contains(leaving, node) {
+				// An old active may be the only copy that has a durable write on disk.
+				old, left := answers[node].Copies[plan.VB]
+				isNeeded := old.State == mcbp.VBucketDead && old.LastDurable() > answers[plan.To].Copies[plan.VB].Persisted
+				if left && !isNeeded && slices.Contains(leaving, node) {
 					_, _ = w.Workers.Ask(ctx, w.Limits.Query, w.name, node, workercmd.DeleteCopy{Token: w.token, VB: plan.VB})
 				}
 			}

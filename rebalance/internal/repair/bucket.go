@@ -51,7 +51,8 @@ type Options struct {
 //     its changes, to delete the copy, and to create it again.
 //   - It takes one more if an outdated replica has to be deleted and rebuilt, and one more if a
 //     dead copy has to reach its disk.
-const maxRounds = 9
+//   - It takes one more if an old active can only be deleted after the new one has flushed.
+const maxRounds = 10
 
 var errNotSettled = errors.New("the vbuckets are still changing after several rounds of repair")
 
@@ -88,7 +89,7 @@ func (r *run) repair(ctx context.Context) {
 	again := true
 	for round := 0; again && round < maxRounds; round++ {
 		r.awaitDeadCopies(ctx)
-		again = r.round(ctx, round == 0)
+		again = r.round(ctx, round == 0) || r.awaitFlushes(ctx)
 	}
 	if again {
 		r.recordFailure(errNotSettled)
@@ -194,7 +195,7 @@ func (r *run) round(ctx context.Context, first bool) (again bool) {
 	}
 	clear(r.result.Held)
 	clear(r.result.Kept)
-	r.result.KeptChanges = nil
+	r.result.KeptChanges, r.unflushed = nil, nil
 	for _, d := range decisions {
 		if d.Hold != nil {
 			r.result.Held[d.VB] = d.Hold
@@ -208,6 +209,9 @@ func (r *run) round(ctx context.Context, first bool) (again bool) {
 		if len(d.Discarded) > 0 && r.result.Discarded[d.VB] == nil {
 			r.result.Discarded[d.VB] = d.Discarded
 			r.result.DiscardedChanges = append(r.result.DiscardedChanges, l.divergence(d, d.Discarded)...)
+		}
+		if d.AwaitsFlush {
+			r.unflushed = lists.Union(r.unflushed, d.Chain[:1])
 		}
 		again = again || d.Again
 	}
@@ -237,6 +241,26 @@ func (r *run) round(ctx context.Context, first bool) (again bool) {
 	// If closing streams or setting states has failed on a node, only make another pass to retry a
 	// stream that needs a rollback. Such a stream never involves that node.
 	return refused || (again && len(p.broken) == 0)
+}
+
+// flushTimeout limits [run.awaitFlushes]. If a disk needs longer, a later repair does the deleting.
+const flushTimeout = 10 * time.Second
+
+// awaitFlushes waits until the actives on the nodes in r.unflushed have persisted their current
+// data, and reports whether another round can now delete the old actives.
+func (r *run) awaitFlushes(ctx context.Context) bool {
+	if len(r.unflushed) == 0 || len(r.result.Problems) > 0 {
+		return false
+	}
+	ctx, cancel := context.WithTimeout(ctx, flushTimeout)
+	defer cancel()
+	concerns := func(c vbmap.Chain) bool { return slices.Contains(r.unflushed, c.Active()) }
+	hasFlushed := func(high uint64, active workercmd.Copy, _ []workercmd.Copy) bool { return active.Persisted >= high }
+	_, err := r.awaitCopies(ctx, r.unflushed, concerns, ofActive(hasFlushed))
+	if err != nil {
+		r.log("janitor").Info("old_actives_kept", "unflushed", r.unflushed, "err", err)
+	}
+	return err == nil
 }
 
 // decideAll makes a decision for each vbucket, reading failover logs as needed.
@@ -277,7 +301,7 @@ func (p *poll) divergence(d Decision, nodes []string) (all cluster.Divergence) {
 // end finishes a repair, and tells the bucket's workers that the run's epoch is over.
 //
 // If everything has been repaired, it also removes two kinds of leftover from the store:
-//   - The target map of the last rebalance.
+//   - The target map of the last rebalance, unless [view.decideDropped] may still need it.
 //   - The markers for the saved changes of diverged copies (see [diverged.Mark]), if their nodes
 //     are in [Options].Discard. Those copies have now been deleted.
 func (r *run) end(ctx context.Context) {
@@ -291,7 +315,7 @@ func (r *run) end(ctx context.Context) {
 	if repaired && len(r.options.Discard) > 0 {
 		r.check(diverged.Unmark(ctx, r.Saver, r.bucket, lists.Intersect(r.options.Discard, r.ready)))
 	}
-	if repaired && r.doc.Target != nil {
+	if repaired && r.doc.Target != nil && len(r.unflushed) == 0 {
 		_, err := r.Maps.UpdateClaimed(ctx, r.bucket, r.token.Epoch, func(d *store.BucketDoc) error { d.Target = nil; return nil })
 		r.check(err)
 	}

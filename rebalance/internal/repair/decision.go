@@ -35,6 +35,9 @@ type Decision struct {
 	// Kept lists the nodes whose copies are outside the chain, but are not deleted, because they
 	// have data that the active lacks.
 	Kept []string
+	// AwaitsFlush means that an old active's copy outside the chain isn't deleted yet, because the
+	// active has some of that copy's durable writes only in memory: see decision_dropped.go.
+	AwaitsFlush bool
 	// Discarded lists the nodes whose copies are deleted although they have data that the active
 	// lacks. The caller must save that data before it carries out the decision.
 	//
@@ -521,7 +524,9 @@ func (v *view) apply(active string, chain vbmap.Chain) (Decision, *Hold) {
 				}
 				drop()
 			case yes:
-				if !slices.Contains(v.reserved, node) || v.finding.Names(node) || !c.hasData() || !canFollow(v.copies[active], c) {
+				if v.hasOnlyPersistedWrite(node, active) {
+					decision.AwaitsFlush = true
+				} else if !slices.Contains(v.reserved, node) || v.finding.Names(node) || !c.hasData() || !canFollow(v.copies[active], c) {
 					drop()
 				}
 			}

@@ -8,6 +8,16 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
+// This file protects the durable writes of the level "majority and persist active" just after a
+// move. Until the new active's next flush, such a write may be on no disk but the old active's.
+
+// hasOnlyPersistedWrite reports whether a node's copy may be an old active with a durable write
+// that the new active has yet to persist.
+func (v *view) hasOnlyPersistedWrite(node, active string) bool {
+	old, heir := v.copies[node], v.copies[active]
+	return old.State == mcbp.VBucketDead && heir.Unpersisted > 0 && old.HighPrepared > heir.HighSeqno-heir.Unpersisted
+}
+
 // decideDropped handles a crash of a vbucket's whole new chain just after a move. The old active
 // has left the chain, but may be the only copy that had persisted a durable write.
 //

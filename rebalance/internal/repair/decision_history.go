@@ -23,7 +23,7 @@ type Copy struct {
 	// HighPrepared is an upper bound for the seqnos of the copy's durable writes. It is normally
 	// the high prepared seqno: see [workercmd.Copy.LastDurable].
 	HighPrepared uint64
-	// Unpersisted is how many of the latest seqnos of a dead copy aren't on disk yet.
+	// Unpersisted is how many of the latest seqnos of a dead or active copy aren't on disk yet.
 	Unpersisted uint64
 	// Visible is the seqno of the last change that clients can read, or 0 if unknown.
 	Visible uint64

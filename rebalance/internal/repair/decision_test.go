@@ -38,7 +38,7 @@ import (
 //	topology A B | C B
 //	complete 9              the copy is inside a snapshot; the last complete one ended at seqno 9
 //	prepared 55             the last durable write
-//	unpersisted 10          so many of a dead copy's latest seqnos aren't on disk
+//	unpersisted 10          so many of the copy's latest seqnos aren't on disk
 //	loaded 90               the copy is unadmitted, and its file ended at seqno 90
 //	intact                  it has lost nothing in its restart
 //	visible 50              the last change that clients can read
@@ -211,6 +211,9 @@ func (c FailoverCase) format(t *testing.T, d Decision) string {
 	}
 	if len(d.Silent) > 0 {
 		text = append(text, "without "+strings.Join(d.Silent, ", "))
+	}
+	if d.AwaitsFlush {
+		text = append(text, "await the flush")
 	}
 	for _, node := range d.Kept {
 		text = append(text, "keep "+node)

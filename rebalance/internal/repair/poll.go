@@ -113,7 +113,7 @@ func (p *poll) caseOf(vb uint16) Case {
 			Unfinished: vbCopy.Complete < vbCopy.HighSeqno, Complete: vbCopy.Complete, FailoverLog: p.histories[key],
 			Serves: answer.Admits && vbCopy.State == mcbp.VBucketActive, Producer: p.producerOf(vb, node),
 		}
-		if vbCopy.State == mcbp.VBucketDead {
+		if !own.isReplicatedOnly() {
 			own.Unpersisted = vbCopy.HighSeqno - min(vbCopy.HighSeqno, vbCopy.Persisted)
 		}
 		if p.known != nil {

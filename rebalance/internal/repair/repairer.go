@@ -221,6 +221,9 @@ type run struct {
 	// [run.awaitDeadCopies] needn't wait for again. stalled lists those whose disks it has waited
 	// for until they made no more progress.
 	lifted, awaited, stalled []string
+	// unflushed lists the nodes whose actives must flush before the old actives can be deleted, as
+	// of the last round: see [Decision].AwaitsFlush.
+	unflushed []string
 	// rollBack is the set of streams that may roll their replica back. A stream is first requested
 	// without that permission. If the producer demands a rollback, the stream is added here, and is
 	// retried after the copies have been compared again.
