@@ -44,23 +44,8 @@ const (
 // background. These attempts stop when Demote is called again, the supervision tree is started
 // again, or the manager is gone.
 func (p *Pool) Demote(ctx context.Context, bucket, node string, vbs []uint16, wait time.Duration) (Demotion, error) {
-	ended := p.endDemotion(ctx, bucket, node)
-	_, err := p.Stop(ctx, bucket, node)
-	if err := errors.Join(ended, err); err != nil {
-		return Demotion{}, err
-	}
-	_, replications, err := p.Replicate(bucket, node, p.Settings)
+	d, err := p.startDemotion(ctx, bucket, node, vbs)
 	if err != nil {
-		return Demotion{}, err
-	}
-	d := &demotion{pool: p, bucket: bucket, node: node, vbs: vbs, replications: replications, done: make(chan struct{}), callerErr: ctx.Err}
-	spec := supervisor.Worker(demotionName(bucket, node), func() actors.Process { return d },
-		actors.WithName(demotionName(bucket, node)), actors.WithKind("demotion"))
-	spec.Restart = supervisor.Temporary
-	p.mu.Lock()
-	p.demotions[demotionName(bucket, node)] = true // registered before it starts, so that endDemotion finds it
-	p.mu.Unlock()
-	if _, err := supervisor.StartChild(ctx, p.System.Whereis(poolName), spec); err != nil {
 		return Demotion{}, err
 	}
 	select {
@@ -70,6 +55,33 @@ func (p *Pool) Demote(ctx context.Context, bucket, node string, vbs []uint16, wa
 	case <-ctx.Done():
 	}
 	return Demotion{Trying: true}, nil
+}
+
+// startDemotion replaces the worker, or an earlier demotion, with a new demotion.
+func (p *Pool) startDemotion(ctx context.Context, bucket, node string, vbs []uint16) (*demotion, error) {
+	release, err := p.demoting.Take(ctx, bucket, node)
+	if err != nil {
+		return nil, err
+	}
+	defer release()
+	ended := p.endDemotion(ctx, bucket, node)
+	_, err = p.Stop(ctx, bucket, node)
+	if err := errors.Join(ended, err); err != nil {
+		return nil, err
+	}
+	_, replications, err := p.Replicate(bucket, node, p.Settings)
+	if err != nil {
+		return nil, err
+	}
+	d := &demotion{pool: p, bucket: bucket, node: node, vbs: vbs, replications: replications, done: make(chan struct{}), callerErr: ctx.Err}
+	spec := supervisor.Worker(demotionName(bucket, node), func() actors.Process { return d },
+		actors.WithName(demotionName(bucket, node)), actors.WithKind("demotion"))
+	spec.Restart = supervisor.Temporary
+	p.mu.Lock()
+	p.demotions[demotionName(bucket, node)] = true // registered before it starts, so that endDemotion finds it
+	p.mu.Unlock()
+	_, err = supervisor.StartChild(ctx, p.System.Whereis(poolName), spec)
+	return d, err
 }
 
 func demotionName(bucket, node string) string { return "demotion/" + bucket + "/" + node }

@@ -100,6 +100,29 @@ func TestAFailedOverNodeIsDemotedWhenItRespondsAgain(t *testing.T) {
 	})
 }
 
+// A request outlives its caller. So an interrupted janitor run's demotion may still be starting
+// when the operation that has interrupted the run asks for its own.
+func TestADemotionReplacesOneThatIsStillStarting(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s, system := &sleeper{}, actors.NewSystem(actors.Options{})
+		f := New(Options{
+			System: system, Log: slog.New(slog.DiscardHandler),
+			Replicate: func(string, string, Settings) (supervisor.ChildSpec, Replications, error) {
+				<-time.After(100 * time.Millisecond)
+				return supervisor.ChildSpec{}, s, nil
+			},
+		})
+		_, err := system.Start(t.Context(), supervisor.New(supervisor.Spec{Name: "top", Children: []supervisor.ChildSpec{f.Child()}}))
+		require.NoError(t, err)
+		defer func() { require.NoError(t, system.Close(context.Background())) }()
+		go func() { _, _ = f.Demote(t.Context(), "orders", "n1", []uint16{1}, 0) }()
+		actortest.Elapse(time.Millisecond)
+		done, err := f.Demote(t.Context(), "orders", "n1", []uint16{1}, 0)
+		require.NoError(t, err)
+		assert.Equal(t, Demotion{Trying: true}, done)
+	})
+}
+
 // starting is the first process of another bucket's tree, which takes its time.
 type starting struct {
 	actors.Base

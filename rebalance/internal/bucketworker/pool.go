@@ -16,6 +16,7 @@ import (
 
 	"github.com/shearpin/shearpin/actors"
 	"github.com/shearpin/shearpin/actors/task"
+	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 	"github.com/shearpin/shearpin/supervisor"
@@ -25,6 +26,9 @@ import (
 // node, and the worker that controls them. The methods of Pool may be called from any goroutine.
 type Pool struct {
 	Options
+
+	// demoting keeps two calls of [Pool.startDemotion] for one bucket on one node from overlapping.
+	demoting enginecmd.KeyedLock
 
 	mu sync.Mutex
 	// trees holds the replications in each worker's supervision tree. The pool reads their traffic

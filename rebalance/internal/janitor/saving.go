@@ -104,15 +104,10 @@ func (j *Janitor) Load(ctx context.Context, node string, docs []store.BucketDoc)
 // If the argument whole lists vbuckets, SaveDiverged only handles those, and saves the node's
 // entire copies of them: see [repair.Repairer.Save].
 func (j *Janitor) SaveDiverged(ctx context.Context, doc store.BucketDoc, node string, whole ...uint16) error {
-	release, err := j.Demoter.Spare(ctx, doc.Name, node)
-	if err != nil {
-		return err
-	}
-	defer release()
-	if err := j.Demoter.Demote(ctx, doc.Name, node, nodes.LostBy(doc, node)); err != nil {
+	if err := j.Demoter.DemoteWithin(ctx, j.Limits.Query, doc.Name, node, nodes.LostBy(doc, node)); err != nil {
 		return &cluster.NodeError{Node: node, Err: err}
 	}
-	err = j.Save(ctx, doc, node, whole...)
+	err := j.Save(ctx, doc, node, whole...)
 	stopping, cancel := context.WithTimeout(context.WithoutCancel(ctx), stopTimeout)
 	defer cancel()
 	if stopped := j.Workers.Stop(stopping, doc.Name, node); err == nil {

@@ -40,14 +40,6 @@ type Demoter struct {
 	guard   *Guard
 	send    enginecmd.Send
 	log     *slog.Logger
-	// periodic has a lock for each bucket on each node: see [Demoter.Spare].
-	periodic enginecmd.KeyedLock
-}
-
-// Spare keeps [Demoter.DemoteFailedOver] away from a bucket on a node until release is called. It
-// is for a caller that needs the failed-over node's worker, which a demotion would stop.
-func (d *Demoter) Spare(ctx context.Context, bucket, node string) (release func(), err error) {
-	return d.periodic.Take(ctx, bucket, node)
 }
 
 // demoteTimeout is the timeout for a node that is being failed over, or already has been. It can be
@@ -177,14 +169,7 @@ func (d *Demoter) DemoteFailedOver(ctx context.Context, silent bool) {
 
 func (d *Demoter) demoteIn(ctx context.Context, doc store.BucketDoc, nodes []string) {
 	_, err := engineconn.OnNodes(nodes, "demoting", func(node string) (struct{}, error) {
-		waiting, cancel := context.WithTimeout(ctx, demoteTimeout)
-		defer cancel()
-		release, err := d.Spare(waiting, doc.Name, node)
-		if err != nil {
-			return struct{}{}, err
-		}
-		defer release()
-		err = d.Demote(ctx, doc.Name, node, LostBy(doc, node))
+		err := d.Demote(ctx, doc.Name, node, LostBy(doc, node))
 		if err != nil || slices.Contains(doc.Map.Nodes(), node) { // a failover may have just stopped its writes
 			return struct{}{}, err
 		}
