@@ -1,6 +1,7 @@
 package embedding
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"sync/atomic"
@@ -31,6 +32,8 @@ type gatedNode struct {
 	script  *fault.Script
 	// isBroken makes SetUsers fail.
 	isBroken atomic.Bool
+	// opensNothing makes SetUsers fail if it would let applications into the bucket.
+	opensNothing atomic.Bool
 	// isSlow makes SetUsers take 4 s.
 	isSlow atomic.Bool
 	// privileges is the latest argument of SetUsers.
@@ -51,7 +54,7 @@ func withGatedNode(t *testing.T, onDemand bool, test func(t *testing.T, n *gated
 				setUsers := c.SetUsers
 				c.SetUsers = func(ctx context.Context, passwords, privileges []byte) error {
 					n.privileges.Store(string(privileges))
-					if n.isBroken.Load() {
+					if n.isBroken.Load() || (n.opensNothing.Load() && bytes.Contains(privileges, []byte(`"orders"`))) {
 						return errors.New("the disk is full")
 					}
 					if n.isSlow.Load() {
@@ -129,6 +132,28 @@ func TestASlowChangeOfTheUsersLetsApplicationsInAgain(t *testing.T) {
 		n.Engine("n0").Kill()
 		n.Restart("n0")
 		actortest.Elapse(2 * time.Minute)
+		n.requireAccess(nil)
+	})
+}
+
+func TestTheStatusShowsThatApplicationsCannotBeLetInAgain(t *testing.T) {
+	withGatedNode(t, true, func(t *testing.T, n *gatedNode) {
+		warnings := func() []cluster.NodeWarning {
+			actortest.Elapse(time.Minute)
+			status, err := n.manager.Status(t.Context())
+			require.NoError(t, err)
+			return status.Warnings
+		}
+		n.opensNothing.Store(true)
+		n.Engine("n0").Kill()
+		n.Restart("n0")
+		shown := warnings()
+		n.requireAccess(mcbp.StatusNoAccess)
+		require.Len(t, shown, 1)
+		assert.Regexp(t, "applications.*the disk is full", shown[0].Text)
+
+		n.opensNothing.Store(false)
+		assert.Empty(t, warnings())
 		n.requireAccess(nil)
 	})
 }

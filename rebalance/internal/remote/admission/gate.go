@@ -9,6 +9,7 @@ import (
 	"log/slog"
 	"net"
 	"slices"
+	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -46,6 +47,8 @@ type Gate struct {
 	log      *slog.Logger
 	// changed tells [Gate.Run] to look at the fields below again.
 	changed chan struct{}
+	// problem is the result of [Gate.Problem].
+	problem atomic.Value
 
 	// lock is a semaphore that guards the other fields, and keeps calls of setUsers from
 	// overlapping.
@@ -101,8 +104,8 @@ func (g *Gate) BeforeLoad(ctx context.Context, bucket string) error {
 	return nil
 }
 
-// AfterAdmission opens the buckets that admit clients. If that fails, [Gate.Run] tries again and
-// logs the error.
+// AfterAdmission opens the buckets that admit clients. If that fails, [Gate.Run] tries again, and
+// [Gate.Problem] returns the error.
 func (g *Gate) AfterAdmission(ctx context.Context, bucket string) {
 	_ = g.change(ctx, func() error {
 		if g.privileges == nil {
@@ -144,6 +147,7 @@ func (g *Gate) Run(ctx context.Context) error {
 			logged = err.Error()
 			g.log.Warn("privileges_not_updated", "err", err)
 		}
+		g.problem.Store(logged)
 		select {
 		case <-lost:
 		case <-again:
@@ -152,6 +156,14 @@ func (g *Gate) Run(ctx context.Context) error {
 		}
 	}
 	return nil
+}
+
+// Problem says why the privileges don't match the state of the engine's buckets, or returns "".
+func (g *Gate) Problem() string {
+	if cause, _ := g.problem.Load().(string); cause != "" {
+		return "its agent can't update the privileges, so applications may be kept out: " + cause
+	}
+	return ""
 }
 
 func (g *Gate) locked(ctx context.Context, do func() error) error {

@@ -240,6 +240,9 @@ func (h *Host) addProblems(ctx context.Context, report *health.Report) {
 			}
 		}
 	}
+	if h.gate != nil && report.Problem == "" {
+		report.Problem = h.gate.Problem()
+	}
 	if h.Dialer != nil {
 		report.Lookups = h.Dialer.Check(ctx, h.nodes.all()...)
 	}
