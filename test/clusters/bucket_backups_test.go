@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/shearpin/shearpin/actors/actortest"
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/dcp/kvnode"
 	"github.com/shearpin/shearpin/rebalance"
@@ -122,6 +123,27 @@ func TestBackupsShowInTheStatusAndTheMetrics(t *testing.T) {
 	require.NoError(t, c.CreateBucket(ctx, rebalance.BucketConfig{Name: "orders", VBuckets: 1}))
 	assert.Zero(t, orders().Backup, "the new bucket has no backup")
 	assert.Subset(t, inspecttest.MetricValues(t, registry), map[string]float64{"backup_missing orders": 0, "backup_missing stock": 0})
+}
+
+func TestAnEarlierCopyStillCountsWhenTheNodeOfTheLastBackupIsRemoved(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		ctx := t.Context()
+		_, c := rebalancetest.Open(t, rebalancetest.Options{Nodes: 2}, rebalance.BucketConfig{Name: "orders", VBuckets: 2})
+		orders := func() rebalance.BucketStatus {
+			status, err := c.Status(ctx)
+			require.NoError(t, err)
+			return status.Buckets[0]
+		}
+		require.NoError(t, c.RecordBackup(ctx, "orders", cluster.BackupAttempt{Complete: orders().UUID, Node: "n1", Copied: true}))
+		nightly := orders().Backup.Completed
+		actortest.Elapse(time.Minute)
+		require.NoError(t, c.RecordBackup(ctx, "orders", cluster.BackupAttempt{Complete: orders().UUID, Node: "n1"}))
+		_, err := c.Failover(ctx, rebalance.FailoverRequest{Nodes: []string{"n1"}})
+		require.NoError(t, err)
+		require.NoError(t, c.RemoveNode(ctx, "n1"))
+		assert.Equal(t, cluster.BackupStatus{Completed: nightly, Copied: true, LastCopied: nightly}, orders().Backup)
+	})
 }
 
 func TestBackupsStopCountingWhenTheirNodeIsRemoved(t *testing.T) {

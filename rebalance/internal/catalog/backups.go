@@ -99,9 +99,12 @@ func (d *ClusterDocument) retireBackups(before []cluster.Member) {
 		if at := slices.IndexFunc(before, isOwner); at >= 0 {
 			heir = slices.IndexFunc(d.Members, func(m cluster.Member) bool { return hostOf(m.Addr) == hostOf(before[at].Addr) })
 		}
-		if heir >= 0 {
+		switch {
+		case heir >= 0:
 			status.Node = d.Members[heir].Name
-		} else {
+		case !status.LastCopied.IsZero(): // an earlier backup has been copied off its machine
+			status.Completed, status.Node, status.Copied = status.LastCopied, "", true
+		default:
 			status.Completed, status.Retired = time.Time{}, true
 		}
 		d.Backups = maps.Clone(d.Backups) // documents share their maps
