@@ -128,10 +128,11 @@ func (f *rollingFlags) roll(work deploy.Rolling, s streams) int {
 	if exit := f.execute(plan, s); exit != exitComplete {
 		return exit
 	}
-	isRolledBack := work.Force // no manager may be left to ask
-	if !f.Script && !work.Force && !work.Abandon {
-		status = review(anyLeader.managerFlags, status, s)
-		isRolledBack = isOlderRelease(status.Release)
+	isRolledBack := work.Force // after a forced rollback, no manager may be left to ask
+	if !f.Script && !work.Abandon {
+		if now, answered := review(anyLeader.managerFlags, s); answered {
+			status, isRolledBack = now, isOlderRelease(now.Release)
+		}
 	}
 	err = errors.Join(folder.WriteAccess(f.Folder), folder.RememberUser(f.Folder, f.SSHUser))
 	if err == nil && work.Package != "" {
@@ -140,17 +141,16 @@ func (f *rollingFlags) roll(work deploy.Rolling, s streams) int {
 	return finish(err, s)
 }
 
-// review returns the status after a rolling restart or upgrade, or the earlier one if the manager
-// doesn't answer. It prints any reasons why newly started clients can't use the cluster. The work
-// can succeed in spite of such problems, because its final wait ignores them, so the operator has
-// to be told.
-func review(manager managerFlags, status client.Status, s streams) client.Status {
+// review returns the status after a rolling restart or upgrade, if a manager answers. It prints any
+// reasons why newly started clients can't use the cluster. The work can succeed in spite of such
+// problems, because its final wait ignores them, so the operator has to be told.
+func review(manager managerFlags, s streams) (status client.Status, answered bool) {
 	manager.ask(s, func(ctx context.Context, api *client.Client) error { // it prints its error, but the work is done anyway
 		now, err := api.Status(ctx)
 		if err != nil {
 			return err
 		}
-		status = now
+		status, answered = now, true
 		for _, problem := range trouble.Of(now).Summary() {
 			if problem.IsOfClients {
 				s.warn(problem.Text)
@@ -158,7 +158,7 @@ func review(manager managerFlags, status client.Status, s streams) client.Status
 		}
 		return nil
 	})
-	return status
+	return status, answered
 }
 
 // isOlderRelease reports whether a manager's release, such as "shearpin 1.4", is older than this
