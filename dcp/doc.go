@@ -61,6 +61,8 @@
 //     durable writes before they have been compared with the replicas.
 //   - It would roll the replica back, which may have writes that the producer lost. Status.Held
 //     lists it until the next Apply or Want.
+//   - Its producer's copy is dead or missing. The manager checks every few seconds whether that
+//     producer serves again.
 //   - It crashed its connection. Status.KeptApart lists it, and it is retried separately, after a
 //     delay that doubles from 1 s to 5 min.
 //

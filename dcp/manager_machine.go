@@ -539,6 +539,9 @@ func (m *managerMachine) handleVBucketResult(w *work, key replicationKey, err er
 		r.exists = time.Time{}
 		r.held = nil
 		delete(m.lost, r.vb)
+		if r.unavailable {
+			m.handleAvailable(r, now)
+		}
 	case !w.closing && refused == nil:
 		// The attempt to open the stream failed. Any stream that we still have on record for the
 		// vbucket must be dead, so mark it as lost.
@@ -714,8 +717,9 @@ func (m *managerMachine) handleRestoreFailure(w *work, err error, now time.Time)
 		m.retryExisting(r, now)
 	case !w.collateral:
 		m.postpone(r, now)
-		var answer *StreamStatusError
-		r.unavailable = errors.As(err, &answer) && answer.Status == mcbp.StatusNotMyVBucket
+		if answer, ok := errors.AsType[*StreamStatusError](err); ok && answer.Status == mcbp.StatusNotMyVBucket {
+			m.handleUnavailable(r, now)
+		}
 	}
 }
 

@@ -959,6 +959,31 @@ func TestWantingAStreamEndsTheBackoffForAnUnavailableCopy(t *testing.T) {
 	assert.Empty(t, h.sent, "other failures keep their backoff")
 }
 
+// An agent may lift its node's fence while no manager leads, so nobody asks for the streams then.
+func TestStreamsResumeSoonAfterTheProducersCopiesAreActiveAgain(t *testing.T) {
+	h := newManagerHarness(t)
+	h.live("n1", 6)
+	h.want(1, map[uint16]string{5: "n1", 7: "n1", 8: "n1"})
+	attempts := map[uint16]int{}
+	answerFor := func(period time.Duration, err error) {
+		for end := h.now.Add(period); h.now.Before(end); h.pass(100 * time.Millisecond) {
+			for len(h.sent) > 0 {
+				errs := map[uint16]error{}
+				for _, change := range h.sent[0].changes {
+					attempts[change.VB]++
+					errs[change.VB] = err
+				}
+				h.replicatorAnswer(errs, nil)
+			}
+		}
+	}
+	answerFor(10*time.Minute, refusedAdd)
+	assert.Less(t, attempts[8], 15, "an engine logs each refusal")
+	clear(attempts)
+	answerFor(3*time.Second, nil)
+	assert.Equal(t, map[uint16]int{5: 1, 7: 1, 8: 1}, attempts)
+}
+
 // Resuming a stream invalidates earlier comparisons, also for the manager's own retries.
 func TestRefusedRollbackStaysForbiddenOnRetry(t *testing.T) {
 	h := newManagerHarness(t)
